@@ -353,34 +353,16 @@ async fn run_until_stopped(
     is_export: bool,
     limits: ResultLimits,
 ) -> Result<v1::QueryResult, StatementError> {
-    const NO_ROW_LIMIT: i32 = 0;
-
     let keyword = first_keyword(sql);
     let is_read = is_export || matches!(&*keyword, "SELECT" | "TABLE" | "VALUES");
-    // A change gets no row limit, because it would then not report how many rows it changed. One
-    // extra row shows whether the result goes beyond the limit.
-    let rows_max = if is_read || keyword == "WITH" {
-        i32::try_from(limits.rows + 1).unwrap_or(NO_ROW_LIMIT)
-    } else {
-        NO_ROW_LIMIT
-    };
+    let rows_max = rows_to_request(&keyword, is_read, limits);
 
     let (progress, progress_seen) = watch::channel(Progress::default());
     let mut collector = ResultCollector::new(limits, progress);
-    let mut stop_reason = None;
-    let cancel = client.cancel_handle();
-
-    let running = async {
-        match client.run(sql, rows_max, &mut collector).await {
-            // The first run was rolled back. The second one waits for approval.
-            Err(error) if error.kind == FailureKind::NeedsApproval => {
-                client.run(sql, rows_max, &mut collector).await
-            }
-            outcome => outcome,
-        }
-    };
 
     // This future never completes. It repeats the cancel request until the statement has ended.
+    let cancel = client.cancel_handle();
+    let mut stop_reason = None;
     let cancelling = async {
         stop_reason = Some(call.wait_for_stop(progress_seen, is_read).await);
         loop {
@@ -393,18 +375,56 @@ async fn run_until_stopped(
         }
     };
 
-    let outcome: Result<_, StatementError> =
-        tokio::select! { outcome = running => outcome, never = cancelling => never };
-    let error = match outcome {
-        Ok(command) => return Ok(v1::QueryResult { command, ..collector.result }),
-        Err(error) => error,
+    let outcome: Result<_, StatementError> = tokio::select! {
+        outcome = run_with_approval(client, sql, rows_max, &mut collector) => outcome,
+        never = cancelling => never,
     };
+    match outcome {
+        Ok(command) => Ok(v1::QueryResult { command, ..collector.result }),
+        Err(error) => outcome_after_error(error, stop_reason, collector.result),
+    }
+}
 
-    // If the edge's own cancel request caused the error, report what led to the request.
+/// Returns the row limit with which a console statement that starts with `keyword` runs.
+fn rows_to_request(keyword: &str, is_read: bool, limits: ResultLimits) -> i32 {
+    const NO_ROW_LIMIT: i32 = 0;
+
+    if is_read || keyword == "WITH" {
+        // One extra row shows whether the result goes beyond the limit.
+        i32::try_from(limits.rows + 1).unwrap_or(NO_ROW_LIMIT)
+    } else {
+        // With a row limit, a change would not report how many rows it changed.
+        NO_ROW_LIMIT
+    }
+}
+
+/// Runs a statement, and runs it again if it turns out to need approval. Returns its command tag.
+async fn run_with_approval(
+    client: &mut dyn LocalClient,
+    sql: &str,
+    rows_max: i32,
+    collector: &mut ResultCollector,
+) -> Result<String, StatementError> {
+    match client.run(sql, rows_max, &mut *collector).await {
+        // The first run was rolled back. The second one waits for approval.
+        Err(error) if error.kind == FailureKind::NeedsApproval => {
+            client.run(sql, rows_max, collector).await
+        }
+        outcome => outcome,
+    }
+}
+
+/// Returns what the console shows for a failed statement. If the edge's own cancel request caused
+/// the error, that depends on the reason for the request.
+fn outcome_after_error(
+    error: StatementError,
+    stop_reason: Option<StopReason>,
+    partial_result: v1::QueryResult,
+) -> Result<v1::QueryResult, StatementError> {
     let is_cancelled =
         error.sqlstate == sqlstate::CANCELLED.0 && error.kind == FailureKind::Rejected;
     match stop_reason {
-        Some(StopReason::ResultFull) if is_cancelled => Ok(collector.result),
+        Some(StopReason::ResultFull) if is_cancelled => Ok(partial_result),
         Some(StopReason::TimeLimit) if is_cancelled => Err(StatementError {
             message: "the statement reached the time limit of the query page, and was cancelled"
                 .to_owned(),

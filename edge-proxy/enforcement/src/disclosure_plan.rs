@@ -172,18 +172,7 @@ impl DisclosureScope {
         // It can also reveal the unmasked, indexed columns of the relations that it uses.
         let mut tables = BTreeSet::new();
         if !self.unmasked.is_empty() {
-            for used in facts.reads.iter().chain(&facts.writes) {
-                let Some(relation) = find_relation(catalog, used) else { continue };
-                // Each table is examined once. A view has no tags, and its tables are in the
-                // facts too.
-                let is_table = relation.definition.is_none();
-                if is_table {
-                    let is_new = tables.insert(relation.oid);
-                    if !is_new {
-                        continue;
-                    }
-                }
-
+            for relation in relations_to_examine(facts, catalog, &mut tables) {
                 let relatives = relatives_of(relation);
                 for column in &relation.columns {
                     if let Some(tag) = self.unmasked_tag(&relatives, &column.name, masks)
@@ -339,4 +328,20 @@ fn may_read_unlisted_columns(reason: &OpaqueReason) -> bool {
         | R::Session(_) => true,
         R::Oracle(_) | R::Comparison(_) | R::Replacement(_) | R::StoredCode(_) => false,
     }
+}
+
+/// Returns the relations that a statement reads or writes. Each table is returned once, and its OID
+/// is added to `tables`. A view is not added: it has no tags, and its tables are in the facts too.
+#[inline]
+fn relations_to_examine<'c>(
+    facts: &StatementFacts,
+    catalog: &'c Catalog,
+    tables: &mut BTreeSet<u32>,
+) -> impl Iterator<Item = &'c Relation> {
+    let uses = facts.reads.iter().chain(&facts.writes);
+    let relations = uses.filter_map(move |used| find_relation(catalog, used));
+    relations.filter(move |relation| {
+        let is_view = relation.definition.is_some();
+        is_view || tables.insert(relation.oid)
+    })
 }

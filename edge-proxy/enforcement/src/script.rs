@@ -135,24 +135,12 @@ pub fn plan_script<P: ScriptPlanner>(
         return Err(DiagnosticMessage::error(sqlstate::NO_DATA, reason, hint));
     };
 
-    // The approval is bound to the definitions that the statements use.
-    let mut statements = Vec::new();
-    for preview in &previews {
-        let sql = String::from_utf8_lossy(&preview.decision.text);
-        statements.push(PlannedStatement {
-            sql: sql.to_string(),
-            is_ddl: may_change_shared_definitions(&preview.decision.facts),
-            definitions: planner.digest_definitions(&sql, now),
-        });
-    }
-    let definitions: Vec<[u8; 32]> =
-        statements.iter().map(|statement| statement.definitions).collect();
-    let definitions_digest = DigestBuilder::new("writ script v1").field(&definitions).finish();
+    let statements = plan_statements(planner, &previews, now);
     let script = Script {
         statements: u32::try_from(statements.len()).unwrap_or(u32::MAX),
         is_transaction,
         uses_main_login: previews.iter().any(|preview| preview.needs_main_login),
-        definitions: BindingDigest(definitions_digest),
+        definitions: digest_script_definitions(&statements),
     };
 
     // One request describes all of the statements together.
@@ -170,6 +158,31 @@ pub fn plan_script<P: ScriptPlanner>(
         approver_view,
     };
     Ok(ScriptPlan { script, statements, request, epoch: holds.epoch })
+}
+
+/// Returns each statement's SQL, with a digest of the definitions that it uses.
+fn plan_statements<P: ScriptPlanner>(
+    planner: &mut P,
+    previews: &[StatementPreview<P::Decision>],
+    now: Timestamp,
+) -> Vec<PlannedStatement> {
+    let mut statements = Vec::new();
+    for preview in previews {
+        let sql = String::from_utf8_lossy(&preview.decision.text);
+        statements.push(PlannedStatement {
+            sql: sql.to_string(),
+            is_ddl: may_change_shared_definitions(&preview.decision.facts),
+            definitions: planner.digest_definitions(&sql, now),
+        });
+    }
+    statements
+}
+
+/// Returns the digest that binds a script's approval to the definitions that its statements use.
+fn digest_script_definitions(statements: &[PlannedStatement]) -> BindingDigest {
+    let definitions: Vec<[u8; 32]> =
+        statements.iter().map(|statement| statement.definitions).collect();
+    BindingDigest(DigestBuilder::new("writ script v1").field(&definitions).finish())
 }
 
 /// Splits a script into statements, and decides each of them without running it. Fails if the

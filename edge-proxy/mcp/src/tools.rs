@@ -142,7 +142,6 @@ impl Tools {
         tool: &str,
         arguments: &JsonObject,
     ) -> ToolOutput {
-        const TOOL_NAME_CHARS_MAX: usize = 40;
         let arguments = Arguments(arguments);
 
         // The edge limits the rate of statements itself, so a query is counted here only if it is
@@ -171,21 +170,34 @@ impl Tools {
         // recorded, so that the log shows that the limit was exceeded.
         let call_count = call_count.unwrap_or_else(|| self.count_call_for_rate_limit(caller));
         if call_count <= CALLS_PER_SECOND_MAX + 1 {
-            let delegation = &caller.delegation;
-            let tool = truncate_text(tool, TOOL_NAME_CHARS_MAX);
-            self.gateway.record_refusal(RefusedCall {
-                address: caller.address,
-                agent: Some(&caller.agent),
-                database: arguments.optional_string("database").unwrap_or_default(),
-                sqlstate: &refusal.sqlstate,
-                reason: format!(
-                    "MCP tool {tool}: {} (delegation {} of {}: {})",
-                    refusal.message, delegation.id, delegation.person, delegation.purpose
-                ),
-            });
+            self.record_refused_call(caller, tool, &arguments, &refusal);
         }
 
         refusal.into()
+    }
+
+    /// Records a refused call of `tool`, with the delegation under which it was made.
+    fn record_refused_call(
+        &self,
+        caller: &Caller,
+        tool: &str,
+        arguments: &Arguments<'_>,
+        refusal: &Refusal,
+    ) {
+        const TOOL_NAME_CHARS_MAX: usize = 40;
+
+        let delegation = &caller.delegation;
+        let tool = truncate_text(tool, TOOL_NAME_CHARS_MAX);
+        self.gateway.record_refusal(RefusedCall {
+            address: caller.address,
+            agent: Some(&caller.agent),
+            database: arguments.optional_string("database").unwrap_or_default(),
+            sqlstate: &refusal.sqlstate,
+            reason: format!(
+                "MCP tool {tool}: {} (delegation {} of {}: {})",
+                refusal.message, delegation.id, delegation.person, delegation.purpose
+            ),
+        });
     }
 
     /// Counts a call, and returns the number of calls in the current second.

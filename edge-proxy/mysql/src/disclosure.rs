@@ -6,7 +6,7 @@ use writ_enforcement::disclosure::{
     DisclosureCollector, DisclosurePlan, DisclosureScope, ResultColumn, ValueFlow,
 };
 use writ_model::facts::ValueRetention;
-use writ_model::{Column, Relation, StatementKind};
+use writ_model::{Column, Relation, StatementFacts, StatementKind};
 use writ_mysql::StatementAnalysis;
 use writ_mysql::decision::MysqlRequest;
 
@@ -31,13 +31,7 @@ pub(crate) fn plan_disclosures(
         return Some(scope.plan_for_server_data());
     }
 
-    // LAST_INSERT_ID and SETVAL can store their argument, so they count like a write.
-    let is_storing_function =
-        |name: &String| name.ends_with(".last_insert_id") || name.ends_with(".setval");
-    let may_store = facts.may_write()
-        || facts.rows.retention != ValueRetention::No
-        || facts.affects_other_sessions()
-        || facts.functions.iter().any(is_storing_function);
+    let may_store = may_store_values(facts);
     // DDL that keeps no rows, and maintenance, name columns without copying their values.
     let is_definition = !facts.ddl.kinds.is_empty() && facts.rows.retention == ValueRetention::No;
     let is_maintenance = facts.kinds.contains(&StatementKind::Maintenance);
@@ -61,6 +55,17 @@ pub(crate) fn plan_disclosures(
     // A MySQL table shares its rows with no other relation.
     let catalog = &*request.database.catalog.shared;
     scope.plan(facts, catalog, request.masks, |relation| vec![relation], flow_of)
+}
+
+/// Returns true if a statement can keep the values that it reads.
+fn may_store_values(facts: &StatementFacts) -> bool {
+    // LAST_INSERT_ID and SETVAL can store their argument, so they count like a write.
+    let is_storing_function =
+        |name: &String| name.ends_with(".last_insert_id") || name.ends_with(".setval");
+    facts.may_write()
+        || facts.rows.retention != ValueRetention::No
+        || facts.affects_other_sessions()
+        || facts.functions.iter().any(is_storing_function)
 }
 
 /// The properties of a statement that determine how its reply is read.

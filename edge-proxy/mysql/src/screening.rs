@@ -1,12 +1,13 @@
 //! The second layer of masking. Hides recognizable sensitive values in result columns that hold free text, and in the
 //! server's errors. It is best effort: a value that no detector recognizes is not hidden.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use writ_enforcement::screening::{ValueDetector, redact_found_values};
 
 use crate::wire::parameters::ValueEncoding;
-use crate::wire::reply::{ColumnDefinition, locate_values};
+use crate::wire::reply::{ColumnDefinition, ReplyPart, locate_values};
 
 /// The type number of MySQL's JSON. MariaDB reports JSON as text.
 const JSON_TYPE: u8 = 245;
@@ -42,6 +43,24 @@ pub(crate) struct ResultScreen {
 impl ResultScreen {
     pub(crate) fn new(rules: ScreenedColumns, is_binary: bool) -> Self {
         Self { rules, is_binary, columns: Vec::new() }
+    }
+
+    /// Screens one packet of the reply. Returns the number of values that were changed in a row, or
+    /// `None` if the packet is malformed.
+    pub(crate) fn screen_packet(
+        &mut self,
+        part: ReplyPart,
+        payload: &mut Cow<'_, [u8]>,
+        detect: &dyn ValueDetector,
+    ) -> Option<u64> {
+        match part {
+            ReplyPart::ColumnCount => self.start_result(),
+            ReplyPart::Column => self.add_column(payload)?,
+            ReplyPart::Row => return self.screen_row(payload.to_mut(), detect),
+            ReplyPart::Error => self.screen_error(payload.to_mut(), detect),
+            ReplyPart::End { .. } | ReplyPart::Metadata | ReplyPart::Prepared { .. } => {}
+        }
+        Some(0)
     }
 
     pub(crate) fn start_result(&mut self) {

@@ -38,17 +38,8 @@ pub(crate) fn plan_disclosures(
     let can_use_lineage = decision.redact_binds && is_traceable(facts);
     let analysis = if can_use_lineage { analysis } else { None };
 
-    // Lineage is traced on first use, and is usable only if it is complete.
+    // Lineage is traced on first use.
     let cached_lineage = OnceCell::new();
-    let trace_lineage = || {
-        let lineage = analysis?.lineage(catalog, request.names);
-        let has_unknown_output =
-            lineage.outputs.iter().any(|output| output.derivation == Derivation::Unknown);
-        if lineage.partial || has_unknown_output {
-            return None;
-        }
-        Some(lineage)
-    };
 
     let flow_of = |relation: &Relation, column: &Column| {
         let flow = ValueFlow { is_stored: may_store_values(facts), ..ValueFlow::default() };
@@ -58,7 +49,7 @@ pub(crate) fn plan_disclosures(
         }
 
         let source = SourceColumn { relation: relation.oid, column: column.number };
-        match cached_lineage.get_or_init(trace_lineage) {
+        match cached_lineage.get_or_init(|| trace_complete_lineage(analysis?, request)) {
             Some(lineage) => add_result_flow(flow, lineage, source),
             // Without lineage, any result column may be computed from this one.
             None => ValueFlow { is_computed: true, ..flow },
@@ -67,6 +58,18 @@ pub(crate) fn plan_disclosures(
 
     let relatives_of = |relation| writ_postgres::relations_sharing_rows(catalog, relation);
     scope.plan(facts, catalog, request.masks, relatives_of, flow_of)
+}
+
+/// Traces the sources of a statement's result columns. Returns `None` if any of them is unknown.
+#[inline]
+fn trace_complete_lineage(analysis: &Analysis, request: &DecisionRequest<'_>) -> Option<Lineage> {
+    let lineage = analysis.lineage(request.catalog, request.names);
+    let has_unknown_output =
+        lineage.outputs.iter().any(|output| output.derivation == Derivation::Unknown);
+    if lineage.partial || has_unknown_output {
+        return None;
+    }
+    Some(lineage)
 }
 
 /// Adds the ways in which the values of `source` reach the statement's result to `flow`.
@@ -147,32 +150,8 @@ impl RowReader {
         self.formats.clear();
         let mut result_columns = Vec::with_capacity(described.len());
         for column in described {
-            // The server reports column number 0 for an expression.
-            let is_table_column = column.column != 0 && plan.tables.contains(&column.table);
-            let origin = (column.table, column.column);
-            let watched =
-                plan.columns.iter().enumerate().find(|(_, watched)| watched.origin == origin);
-
-            let mut is_watched_text = false;
-            if !is_table_column {
-                result_columns.push(ResultColumn::Unknown);
-            } else if let Some((index, watched_column)) = watched {
-                result_columns.push(ResultColumn::Watched(index));
-                is_watched_text = watched_column.is_text;
-            } else {
-                result_columns.push(ResultColumn::Other);
-            }
-
-            // Only strings and numbers can be read, because no setting changes their text.
-            let format = if is_watched_text || STRING_TYPES.contains(&column.type_oid) {
-                ValueFormat::Text
-            } else if !NUMBER_TYPES.contains(&column.type_oid) {
-                ValueFormat::Unreadable
-            } else if column.is_binary {
-                ValueFormat::BinaryNumber(column.type_oid)
-            } else {
-                ValueFormat::Number
-            };
+            let (origin, format) = classify_result_column(&column, plan);
+            result_columns.push(origin);
             self.formats.push(format);
         }
 
@@ -215,5 +194,42 @@ impl RowReader {
         }
 
         Some(())
+    }
+}
+
+/// Returns where a result column comes from, and how its values are read.
+#[inline]
+fn classify_result_column(
+    column: &DescribedColumn<'_>,
+    plan: &DisclosurePlan,
+) -> (ResultColumn, ValueFormat) {
+    // The server reports column number 0 for an expression.
+    let is_table_column = column.column != 0 && plan.tables.contains(&column.table);
+    if !is_table_column {
+        return (ResultColumn::Unknown, value_format(column));
+    }
+
+    let origin = (column.table, column.column);
+    match plan.columns.iter().enumerate().find(|(_, watched)| watched.origin == origin) {
+        Some((index, watched)) if watched.is_text => {
+            (ResultColumn::Watched(index), ValueFormat::Text)
+        }
+        Some((index, _)) => (ResultColumn::Watched(index), value_format(column)),
+        None => (ResultColumn::Other, value_format(column)),
+    }
+}
+
+/// Returns how values of a column's type are read. Only strings and numbers can be read, because no
+/// setting changes their text.
+#[inline]
+fn value_format(column: &DescribedColumn<'_>) -> ValueFormat {
+    if STRING_TYPES.contains(&column.type_oid) {
+        ValueFormat::Text
+    } else if !NUMBER_TYPES.contains(&column.type_oid) {
+        ValueFormat::Unreadable
+    } else if column.is_binary {
+        ValueFormat::BinaryNumber(column.type_oid)
+    } else {
+        ValueFormat::Number
     }
 }

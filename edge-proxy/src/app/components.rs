@@ -189,58 +189,65 @@ impl EdgeComponents {
     /// Builds the callbacks with which the control plane's follower applies a new configuration and
     /// reports this edge's status.
     fn build_follower_ports(&self, sockets: &EdgeSockets) -> FollowPorts {
-        let listeners = client_listeners(sockets);
-        let Self { config, ports, databases, sessions, metrics, spool, drain, .. } = self;
-
-        // The callbacks outlive `self`, so each needs its own handles. These are for `apply`.
-        let configured_databases = Arc::clone(databases);
-        let rechecked_sessions = Arc::clone(sessions);
-
-        // These are for `heartbeat`.
-        let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
-        let drain = Arc::clone(drain);
-        let shipping = self.ship_status.subscribe();
-        let databases = Arc::clone(databases);
-        let sessions = Arc::clone(sessions);
-        let metrics = Arc::clone(metrics);
-        let spool = spool.clone();
-        let last_gap = last_audit_gap_time_getter(Arc::clone(&metrics), Arc::clone(&ports.clock));
-        let lag = backlog::LagMeter::default();
-        let clock = Arc::clone(&ports.clock);
+        let databases = Arc::clone(&self.databases);
+        let sessions = Arc::clone(&self.sessions);
 
         FollowPorts {
-            clock: Arc::clone(&ports.clock),
+            clock: Arc::clone(&self.ports.clock),
             apply: Arc::new(move |config| {
-                configured_databases.apply_config(&config).map_err(|error| error.to_string())?;
-                rechecked_sessions.end_revoked_sessions(&config);
-                rechecked_sessions.broadcast(|| SessionEvent::Recheck);
+                databases.apply_config(&config).map_err(|error| error.to_string())?;
+                sessions.end_revoked_sessions(&config);
+                sessions.broadcast(|| SessionEvent::Recheck);
                 Ok(())
             }),
-            heartbeat: Arc::new(move || {
-                let (epoch, mut unreachable_databases) = unready_databases(&databases);
-                unreachable_databases.truncate(REPORTED_UNREACHABLE_MAX);
-                let stats = spool.stats();
-                let now = clock();
-
-                v1::EdgeHeartbeat {
-                    now_micros: now.0,
-                    audit_lag_ms: lag.measure_lag(stats.acked_seq, stats.last_seq, now).0,
-                    sessions: sessions.count() as u64,
-                    spool_bytes: stats.bytes_used,
-                    held_statements: metrics.held.get(),
-                    draining: drain.new_session_refusal_reason().is_some(),
-                    diverged: shipping.borrow().divergence_description(),
-                    epoch,
-                    database_errors: database_errors(&databases, &unreachable_databases),
-                    behind_pooler: databases_behind_pooler(&databases, &unreachable_databases),
-                    unreachable_databases,
-                    credential_digests: sessions.credential_digests(),
-                    listeners: listeners.clone(),
-                    mcp_url: mcp_url.clone(),
-                    last_gap_micros: last_gap(),
-                }
-            }),
+            heartbeat: self.build_heartbeat_callback(sockets),
         }
+    }
+
+    /// Builds the callback that reports this edge's current status to the control plane.
+    fn build_heartbeat_callback(
+        &self,
+        sockets: &EdgeSockets,
+    ) -> Arc<dyn Fn() -> v1::EdgeHeartbeat + Send + Sync> {
+        let listeners = client_listeners(sockets);
+        let mcp_url =
+            self.config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
+
+        // The callback outlives `self`, so it needs its own handles.
+        let drain = Arc::clone(&self.drain);
+        let shipping = self.ship_status.subscribe();
+        let databases = Arc::clone(&self.databases);
+        let sessions = Arc::clone(&self.sessions);
+        let metrics = Arc::clone(&self.metrics);
+        let spool = self.spool.clone();
+        let clock = Arc::clone(&self.ports.clock);
+        let last_gap = last_audit_gap_time_getter(Arc::clone(&metrics), Arc::clone(&clock));
+        let lag = backlog::LagMeter::default();
+
+        Arc::new(move || {
+            let (epoch, mut unreachable_databases) = unready_databases(&databases);
+            unreachable_databases.truncate(REPORTED_UNREACHABLE_MAX);
+            let stats = spool.stats();
+            let now = clock();
+
+            v1::EdgeHeartbeat {
+                now_micros: now.0,
+                audit_lag_ms: lag.measure_lag(stats.acked_seq, stats.last_seq, now).0,
+                sessions: sessions.count() as u64,
+                spool_bytes: stats.bytes_used,
+                held_statements: metrics.held.get(),
+                draining: drain.new_session_refusal_reason().is_some(),
+                diverged: shipping.borrow().divergence_description(),
+                epoch,
+                database_errors: database_errors(&databases, &unreachable_databases),
+                behind_pooler: databases_behind_pooler(&databases, &unreachable_databases),
+                unreachable_databases,
+                credential_digests: sessions.credential_digests(),
+                listeners: listeners.clone(),
+                mcp_url: mcp_url.clone(),
+                last_gap_micros: last_gap(),
+            }
+        })
     }
 
     /// Builds the services that the sessions of every engine share. `is_takeover` is true if this

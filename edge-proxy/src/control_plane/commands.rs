@@ -51,7 +51,7 @@ pub(crate) async fn run_command_loop(
     targets: CommandTargets,
     usage: SharedUsage,
 ) {
-    let CommandTargets { identity, databases, sessions, drain, shipping, queries } = targets;
+    let CommandTargets { identity, databases, drain, shipping, .. } = &targets;
     let mut listing_tasks = JoinSet::new();
     let mut usage_timer = tokio::time::interval(USAGE_REPORT_INTERVAL);
     let mut expiry_timer = tokio::time::interval(EXPIRY_CHECK_INTERVAL);
@@ -68,17 +68,7 @@ pub(crate) async fn run_command_loop(
                     follower.replies.send_usage(report);
                 }
             }
-            // When a temporary membership of a group ends, sessions must check their access again.
-            _ = expiry_timer.tick() => {
-                let now = databases.now();
-                let period = checked_at..=now;
-                checked_at = now;
-                if let Some(config) = databases.config()
-                    && any_membership_expires_during(&config, &period)
-                {
-                    sessions.broadcast(|| SessionEvent::Recheck);
-                }
-            }
+            _ = expiry_timer.tick() => checked_at = recheck_expired_memberships(&targets, checked_at),
             // A closed channel means that the follower has stopped, which ends this loop too.
             changed = follower.last_contact.changed() => {
                 if changed.is_err() { return; }
@@ -96,31 +86,57 @@ pub(crate) async fn run_command_loop(
                 if changed.is_err() { return; }
                 identity.send_replace(Arc::clone(&follower.identity.borrow_and_update()));
             }
-            command = follower.commands.recv() => match command {
-                Some(NodeCommand::EndSessions(principal)) => sessions.end_sessions_depending_on(&principal),
-                Some(NodeCommand::Revoke(revocation)) => {
-                    sessions.apply_revocation_before_config(revocation, &|| databases.config());
-                }
-                Some(NodeCommand::ListSessions(request)) => {
-                    // Run in a separate task, so that listing sessions cannot delay a revocation.
-                    let sessions = Arc::clone(&sessions);
-                    let replies = follower.replies.clone();
-                    listing_tasks.spawn(async move {
-                        let list = listing::list_sessions(&sessions, request).await;
-                        replies.send_sessions(list)
-                    });
-                }
-                Some(NodeCommand::Drain(order)) => drain.apply_drain_or_resume(order),
-                Some(NodeCommand::Usage(report)) => usage.merge_report(&report),
-                Some(NodeCommand::Templates(changes)) => databases.set_approved_templates(changes),
-                Some(NodeCommand::EndSession(order)) => {
-                    let outcome = listing::end_session(&sessions, order);
-                    follower.replies.send_session_ended(outcome);
-                }
-                // If the queue is full, the control plane asks another edge.
-                Some(NodeCommand::OfferQuery(offer)) => drop(queries.try_send(offer)),
-                None => return,
-            },
+            command = follower.commands.recv() => {
+                let Some(command) = command else { return };
+                execute_command(command, &targets, &usage, &follower, &mut listing_tasks);
+            }
         }
+    }
+}
+
+/// Makes all sessions check their access again if a temporary membership of a group has ended since
+/// `checked_at`. Returns the time of this check.
+fn recheck_expired_memberships(targets: &CommandTargets, checked_at: Timestamp) -> Timestamp {
+    let now = targets.databases.now();
+    if let Some(config) = targets.databases.config()
+        && any_membership_expires_during(&config, &(checked_at..=now))
+    {
+        targets.sessions.broadcast(|| SessionEvent::Recheck);
+    }
+    now
+}
+
+/// Executes one command from the control plane. Any reply is sent through `follower`.
+fn execute_command(
+    command: NodeCommand,
+    targets: &CommandTargets,
+    usage: &SharedUsage,
+    follower: &FollowerHandle,
+    listing_tasks: &mut JoinSet<()>,
+) {
+    let CommandTargets { databases, sessions, drain, queries, .. } = targets;
+    match command {
+        NodeCommand::EndSessions(principal) => sessions.end_sessions_depending_on(&principal),
+        NodeCommand::Revoke(revocation) => {
+            sessions.apply_revocation_before_config(revocation, &|| databases.config());
+        }
+        NodeCommand::ListSessions(request) => {
+            // Run in a separate task, so that listing sessions cannot delay a revocation.
+            let sessions = Arc::clone(sessions);
+            let replies = follower.replies.clone();
+            listing_tasks.spawn(async move {
+                let list = listing::list_sessions(&sessions, request).await;
+                replies.send_sessions(list);
+            });
+        }
+        NodeCommand::Drain(order) => drain.apply_drain_or_resume(order),
+        NodeCommand::Usage(report) => usage.merge_report(&report),
+        NodeCommand::Templates(changes) => databases.set_approved_templates(changes),
+        NodeCommand::EndSession(order) => {
+            let outcome = listing::end_session(sessions, order);
+            follower.replies.send_session_ended(outcome);
+        }
+        // If the queue is full, the control plane asks another edge.
+        NodeCommand::OfferQuery(offer) => drop(queries.try_send(offer)),
     }
 }

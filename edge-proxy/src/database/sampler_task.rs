@@ -128,26 +128,16 @@ impl<C: SampleConnection> TableSamplerTask<C> {
                 },
             };
 
+            // The absence of a catalog is the request to disconnect.
             let wanted_catalog = self.catalogs.borrow_and_update().clone();
             let Some(catalog) = wanted_catalog else {
-                // The absence of a catalog is the request to disconnect.
-                self.done.send_if_modified(|done| done.take().is_some());
-                if let Some(upstream) = self.connection.take() {
-                    self.findings.lock().schedule_empty_table_resampling();
-                    upstream.close().await;
-                }
+                self.close_connection().await;
                 continue;
             };
 
             // Tables are checked for growth at each tick, and in the first round after connecting.
             let checks_growth = is_tick || self.done.borrow().is_none();
-
-            // The connection may have been lost while idle, so retry once on a new one.
-            let was_open = self.connection.is_some();
-            let mut round = self.run_sampling_round(&catalog, checks_growth).await;
-            if round.is_err() && was_open {
-                round = self.run_sampling_round(&catalog, checks_growth).await;
-            }
+            let round = self.run_round_with_reconnect(&catalog, checks_growth).await;
 
             // Only the first of several consecutive failures is logged.
             if let Err(error) = &round
@@ -158,6 +148,30 @@ impl<C: SampleConnection> TableSamplerTask<C> {
             }
             was_failing = round.is_err();
         }
+    }
+
+    /// Closes the connection, and forgets which catalog was sampled.
+    async fn close_connection(&mut self) {
+        self.done.send_if_modified(|done| done.take().is_some());
+        if let Some(upstream) = self.connection.take() {
+            self.findings.lock().schedule_empty_table_resampling();
+            upstream.close().await;
+        }
+    }
+
+    /// Runs a sampling round. A connection may have been lost while idle, so a round that fails on
+    /// an existing connection is repeated once on a new one.
+    async fn run_round_with_reconnect(
+        &mut self,
+        catalog: &Arc<Catalog>,
+        checks_growth: bool,
+    ) -> Result<(), C::Error> {
+        let was_open = self.connection.is_some();
+        let round = self.run_sampling_round(catalog, checks_growth).await;
+        if round.is_err() && was_open {
+            return self.run_sampling_round(catalog, checks_growth).await;
+        }
+        round
     }
 
     /// Samples the tables of `catalog` that are due. If `checks_growth` is true, the server's

@@ -200,24 +200,7 @@ impl<S: CatalogSource> WatchTask<S> {
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-        loop {
-            // Wait for a reason to read the catalog: the timer, new findings or a request.
-            let mut waiting = Vec::new();
-            tokio::select! {
-                _ = ticks.tick() => {}
-                () = self.source.sampler().wait_for_findings() => {}
-                request = requests.recv() => match request {
-                    Some(reply) => waiting.push(reply),
-                    None => return,
-                },
-            }
-
-            // Requests that arrive after this get the next read, because this one may miss their
-            // change.
-            while let Ok(reply) = requests.try_recv() {
-                waiting.push(reply);
-            }
-
+        while let Some(requesters) = self.wait_for_next_read(&mut ticks, &mut requests).await {
             let is_sampled = self.source.sampler().has_sampled_catalog();
             let answer = self.source.current_view().await;
             if let Ok(view) = &answer {
@@ -228,21 +211,10 @@ impl<S: CatalogSource> WatchTask<S> {
                 }
             }
 
-            // Publish the error, and log it only when it changes.
-            let current_error = answer.as_ref().err().cloned();
-            let previous_error =
-                std::mem::replace(&mut *self.observations.error.lock(), current_error.clone());
-            if current_error != previous_error {
-                let database = self.database.as_str();
-                match &current_error {
-                    Some(error) => tracing::warn!(database, error, "the database cannot be read"),
-                    None => tracing::info!(database, "the database can be read again"),
-                }
-            }
-
-            for reply in waiting {
+            self.publish_read_error(&answer);
+            for requester in requesters {
                 // Whoever no longer waits does not need the answer.
-                let _ = reply.send(answer.clone());
+                let _ = requester.send(answer.clone());
             }
 
             // Once its tables are sampled, an idle database is left alone until a client arrives.
@@ -250,14 +222,55 @@ impl<S: CatalogSource> WatchTask<S> {
                 && is_sampled
                 && self.observations.activity.mark_caught_up_and_check_idle(idle_after)
             {
-                tracing::info!(database = %self.database, "the database has no clients; disconnecting");
-                self.source.sampler().disconnect();
-                self.source.disconnect().await;
-                self.observations.activity.wait_for_phase(WatchPhase::CatchingUp).await;
-                // E3: tables may have been filled meanwhile.
-                self.source.sampler().sample_catalog(&view.catalog, Duration::ZERO).await;
+                self.disconnect_until_next_client(&view).await;
                 ticks.reset_immediately();
             }
         }
+    }
+
+    /// Waits for a reason to read the catalog: the timer, new findings or a request. Returns the
+    /// requests that the read must answer, or `None` if `requests` is closed.
+    async fn wait_for_next_read(
+        &mut self,
+        ticks: &mut tokio::time::Interval,
+        requests: &mut mpsc::Receiver<RefreshReplySender>,
+    ) -> Option<Vec<RefreshReplySender>> {
+        let mut requesters = Vec::new();
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = self.source.sampler().wait_for_findings() => {}
+            request = requests.recv() => requesters.push(request?),
+        }
+
+        // Requests that arrive after this get the next read, as this one may miss their change.
+        while let Ok(requester) = requests.try_recv() {
+            requesters.push(requester);
+        }
+        Some(requesters)
+    }
+
+    /// Publishes the error of the latest read, or its absence. Only a change is logged.
+    fn publish_read_error(&self, answer: &RefreshResult) {
+        let current_error = answer.as_ref().err().cloned();
+        let previous_error =
+            std::mem::replace(&mut *self.observations.error.lock(), current_error.clone());
+        if current_error != previous_error {
+            let database = self.database.as_str();
+            match &current_error {
+                Some(error) => tracing::warn!(database, error, "the database cannot be read"),
+                None => tracing::info!(database, "the database can be read again"),
+            }
+        }
+    }
+
+    /// Closes the connections to an idle database, and resumes sampling when a client arrives.
+    async fn disconnect_until_next_client(&mut self, view: &DatabaseView) {
+        tracing::info!(database = %self.database, "the database has no clients; disconnecting");
+        self.source.sampler().disconnect();
+        self.source.disconnect().await;
+        self.observations.activity.wait_for_phase(WatchPhase::CatchingUp).await;
+
+        // E3: tables may have been filled meanwhile.
+        self.source.sampler().sample_catalog(&view.catalog, Duration::ZERO).await;
     }
 }

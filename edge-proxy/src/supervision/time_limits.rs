@@ -8,6 +8,7 @@ use writ_model::limits::SessionTerms;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{DurationMs, Timestamp};
 
+use crate::open_sessions::mailbox::EventSender;
 use crate::open_sessions::registry::SessionEvent;
 use crate::supervision::{SessionEnd, SessionSupervisor};
 
@@ -35,6 +36,14 @@ enum TimeLimit {
 }
 
 impl TimeLimit {
+    /// Returns the time that this limit allows. Long work gets more time for a statement and for an
+    /// idle transaction.
+    #[inline]
+    fn effective_duration(self, normal: DurationMs, is_long_work: bool) -> DurationMs {
+        let is_extended = is_long_work && matches!(self, Self::Statement | Self::IdleTransaction);
+        if is_extended { normal.max(LONG_WORK_TIMEOUT) } else { normal }
+    }
+
     fn session_end(self, duration: DurationMs) -> SessionEnd {
         let (reason, code, phrase) = match self {
             Self::Session => (EndReason::MaxSession, sqlstate::ADMIN_SHUTDOWN, "has been open"),
@@ -70,6 +79,31 @@ pub(super) struct SessionTimer {
 }
 
 impl SessionTimer {
+    /// Restarts the idle time if the session is working.
+    #[inline]
+    fn note_activity(&mut self, state: &SessionState, now: Timestamp) {
+        let is_idle = matches!(
+            state,
+            SessionState::Idle | SessionState::InTransaction | SessionState::FailedTransaction
+        );
+        if !is_idle {
+            self.active_at = now;
+        }
+    }
+
+    /// Replaces the alarm with one that makes the session check its limits just after `at`.
+    #[inline]
+    fn set_alarm(&mut self, at: Timestamp, now: Timestamp, events: EventSender) {
+        // The alarm runs on the session's own thread, so setting or dropping it wakes no other.
+        let alarm = tokio::spawn(async move {
+            let delay = Duration::from_millis(at.since(now).0 + 1);
+            tokio::time::sleep(delay).await;
+            // Sending fails only if the session has ended.
+            let _ = events.send(SessionEvent::TimeLimit);
+        });
+        self.alarm = Some(AbortOnDropHandle::new(alarm));
+    }
+
     /// Returns the time at which a limit is reached if the state does not change, or `None` if it does not apply now.
     fn deadline(
         &self,
@@ -151,15 +185,7 @@ impl SessionSupervisor {
             return None;
         }
         let timer = self.timer.as_mut()?;
-
-        // Idle time starts to count only when the session stops working.
-        let is_idle = matches!(
-            state,
-            SessionState::Idle | SessionState::InTransaction | SessionState::FailedTransaction
-        );
-        if !is_idle {
-            timer.active_at = now;
-        }
+        timer.note_activity(state, now);
 
         let mut action = None;
         let mut next_check = Timestamp(i64::MAX);
@@ -167,11 +193,7 @@ impl SessionSupervisor {
             // A limit that does not apply now may start to apply at any moment.
             next_check = next_check.min(now.plus(normal_duration));
 
-            // Long work gets more time for a statement and for an idle transaction.
-            let is_extended =
-                is_long_work && matches!(limit, TimeLimit::Statement | TimeLimit::IdleTransaction);
-            let duration =
-                if is_extended { normal_duration.max(LONG_WORK_TIMEOUT) } else { normal_duration };
+            let duration = limit.effective_duration(normal_duration, is_long_work);
             let Some(deadline) = timer.deadline(limit, duration, state) else { continue };
             if now < deadline {
                 next_check = next_check.min(deadline);
@@ -192,15 +214,7 @@ impl SessionSupervisor {
             }
         }
 
-        // The alarm runs on the session's own thread, so setting or dropping it wakes no other.
-        let events = self.events.clone();
-        let alarm = tokio::spawn(async move {
-            let delay = Duration::from_millis(next_check.since(now).0 + 1);
-            tokio::time::sleep(delay).await;
-            // Sending fails only if the session has ended.
-            let _ = events.send(SessionEvent::TimeLimit);
-        });
-        timer.alarm = Some(AbortOnDropHandle::new(alarm));
+        timer.set_alarm(next_check, now, self.events.clone());
         action
     }
 }

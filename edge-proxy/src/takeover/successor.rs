@@ -58,35 +58,11 @@ pub(super) async fn request_takeover_as_uid(
         return Err(TakeOverError::Stranger { peer_uid, own_uid });
     }
 
-    // Ask for the takeover, and state the protocol versions that this process speaks.
-    let hello = SuccessorMessage::TakeOver {
-        oldest: *PROTOCOL_VERSIONS.start(),
-        newest: *PROTOCOL_VERSIONS.end(),
-        edge: edge.to_owned(),
-        software: env!("CARGO_PKG_VERSION").to_owned(),
-    };
-    wire.send(&hello, &[]).await.map_err(|error| TakeOverError::Silent(error.to_string()))?;
-
-    // A malformed reply is a protocol error. Any other failure counts as no reply.
-    let Ok(received) =
-        tokio::time::timeout(REPLY_TIMEOUT, wire.receive::<PredecessorMessage>()).await
-    else {
-        let reason = format!("timed out after {} s", REPLY_TIMEOUT.as_secs());
-        return Err(TakeOverError::Silent(reason));
-    };
-    let reply = match received {
-        Ok(reply) => reply,
-        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-            return Err(TakeOverError::Protocol(error.to_string()));
-        }
-        Err(error) => return Err(TakeOverError::Silent(error.to_string())),
-    };
-    let Some((message, descriptors)) = reply else {
-        return Err(TakeOverError::Silent("it closed the connection".to_owned()));
-    };
+    send_takeover_request(&mut wire, edge).await?;
+    let (reply, descriptors) = receive_takeover_reply(&mut wire).await?;
 
     // An acceptance comes with file descriptors for the listeners and for the serving lock.
-    match message {
+    match reply {
         PredecessorMessage::Accepted { version, listeners, readiness }
             if PROTOCOL_VERSIONS.contains(&version) =>
         {
@@ -101,6 +77,41 @@ pub(super) async fn request_takeover_as_uid(
         }
         PredecessorMessage::Refused { reason } => Err(TakeOverError::Refused(reason)),
         other => Err(TakeOverError::Protocol(format!("{other:?}"))),
+    }
+}
+
+/// Asks for the takeover, and states the protocol versions that this process speaks.
+async fn send_takeover_request(
+    wire: &mut TakeoverConnection,
+    edge: &str,
+) -> Result<(), TakeOverError> {
+    let hello = SuccessorMessage::TakeOver {
+        oldest: *PROTOCOL_VERSIONS.start(),
+        newest: *PROTOCOL_VERSIONS.end(),
+        edge: edge.to_owned(),
+        software: env!("CARGO_PKG_VERSION").to_owned(),
+    };
+    wire.send(&hello, &[]).await.map_err(|error| TakeOverError::Silent(error.to_string()))
+}
+
+/// Waits for the reply to a takeover request. A malformed reply is a protocol error. Any other
+/// failure counts as no reply.
+async fn receive_takeover_reply(
+    wire: &mut TakeoverConnection,
+) -> Result<(PredecessorMessage, Vec<OwnedFd>), TakeOverError> {
+    let reply = wire.receive::<PredecessorMessage>();
+    let Ok(received) = tokio::time::timeout(REPLY_TIMEOUT, reply).await else {
+        let reason = format!("timed out after {} s", REPLY_TIMEOUT.as_secs());
+        return Err(TakeOverError::Silent(reason));
+    };
+
+    match received {
+        Ok(Some(reply)) => Ok(reply),
+        Ok(None) => Err(TakeOverError::Silent("it closed the connection".to_owned())),
+        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+            Err(TakeOverError::Protocol(error.to_string()))
+        }
+        Err(error) => Err(TakeOverError::Silent(error.to_string())),
     }
 }
 

@@ -123,40 +123,17 @@ impl TracingSettings {
             for_traces.or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{suffix}")))
         };
 
-        // Tracing is off without an endpoint, or if a standard variable turns it off.
         let Some(endpoint) = endpoint.or_else(|| otlp_env("ENDPOINT")) else { return Ok(None) };
-        if env("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        if Self::is_turned_off(env)? {
             return Ok(None);
         }
-        match env("OTEL_TRACES_EXPORTER").as_deref() {
-            Some("none") => return Ok(None),
-            None | Some("otlp") => {}
-            Some(other) => {
-                return Err(invalid_value_error("OTEL_TRACES_EXPORTER", other, "otlp or none"));
-            }
-        }
+        Self::check_protocol(otlp_env("PROTOCOL").as_deref())?;
 
-        if let Some(protocol) = otlp_env("PROTOCOL")
-            && protocol != "grpc"
-        {
-            let expected = "grpc, with the collector's gRPC port (usually 4317)";
-            return Err(invalid_value_error("OTEL_EXPORTER_OTLP_PROTOCOL", &protocol, expected));
-        }
-
-        // The last value of a key applies, so the service name overrides the attribute list.
-        let mut resource = match env("OTEL_RESOURCE_ATTRIBUTES") {
-            Some(list) => parse_key_values("OTEL_RESOURCE_ATTRIBUTES", &list)?,
-            None => Vec::new(),
-        };
-        if let Some(name) = env("OTEL_SERVICE_NAME") {
-            resource.push(("service.name".to_owned(), name));
-        }
-
+        let resource = Self::read_resource_attributes(env)?;
         let headers = match otlp_env("HEADERS") {
             Some(list) => parse_key_values("OTEL_EXPORTER_OTLP_HEADERS", &list)?,
             None => Vec::new(),
         };
-
         let ca_file = otlp_env("CERTIFICATE").map(PathBuf::from);
         let timeout = parse_milliseconds("OTEL_EXPORTER_OTLP_TIMEOUT", otlp_env("TIMEOUT"))?;
         let delay = parse_milliseconds("OTEL_BSP_SCHEDULE_DELAY", env("OTEL_BSP_SCHEDULE_DELAY"))?;
@@ -177,6 +154,44 @@ impl TracingSettings {
         settings.collector_endpoint()?;
         settings.grpc_metadata()?;
         Ok(Some(settings))
+    }
+
+    /// Returns true if a standard variable turns tracing off. Fails on an unsupported exporter.
+    fn is_turned_off(env: impl Fn(&str) -> Option<String>) -> Result<bool, TracingSettingsError> {
+        if env("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+            return Ok(true);
+        }
+        match env("OTEL_TRACES_EXPORTER").as_deref() {
+            Some("none") => Ok(true),
+            None | Some("otlp") => Ok(false),
+            Some(other) => Err(invalid_value_error("OTEL_TRACES_EXPORTER", other, "otlp or none")),
+        }
+    }
+
+    /// Fails if a protocol other than gRPC is requested.
+    fn check_protocol(protocol: Option<&str>) -> Result<(), TracingSettingsError> {
+        match protocol {
+            None | Some("grpc") => Ok(()),
+            Some(other) => {
+                let expected = "grpc, with the collector's gRPC port (usually 4317)";
+                Err(invalid_value_error("OTEL_EXPORTER_OTLP_PROTOCOL", other, expected))
+            }
+        }
+    }
+
+    /// Reads the attributes that describe this process to the collector.
+    fn read_resource_attributes(
+        env: impl Fn(&str) -> Option<String>,
+    ) -> Result<Vec<(String, String)>, TracingSettingsError> {
+        let mut attributes = match env("OTEL_RESOURCE_ATTRIBUTES") {
+            Some(list) => parse_key_values("OTEL_RESOURCE_ATTRIBUTES", &list)?,
+            None => Vec::new(),
+        };
+        // The last value of a key applies, so the service name overrides the attribute list.
+        if let Some(name) = env("OTEL_SERVICE_NAME") {
+            attributes.push(("service.name".to_owned(), name));
+        }
+        Ok(attributes)
     }
 
     /// Builds the collector's endpoint without connecting to it.

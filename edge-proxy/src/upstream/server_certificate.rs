@@ -190,30 +190,7 @@ fn check_host_name(
 ) -> Result<(), CertificateError> {
     let host = expected.to_str();
     let is_address = host.parse::<IpAddr>().is_ok();
-
-    // Collect the DNS names, and note whether any name is of the host's kind (name or address).
-    let alternatives =
-        certificate.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
-    let mut names = Vec::new();
-    let mut has_name_of_host_kind = false;
-    for name in alternatives.iter().flat_map(|extension| &extension.value.general_names) {
-        match name {
-            GeneralName::DNSName(name) => {
-                names.push(*name);
-                has_name_of_host_kind |= !is_address;
-            }
-            GeneralName::IPAddress(_) => has_name_of_host_kind |= is_address,
-            _ => {}
-        }
-    }
-
-    // The common name counts only if no alternative name is of the host's kind.
-    if !has_name_of_host_kind
-        && let Some(attribute) = certificate.subject().iter_common_name().next()
-        && let Ok(common_name) = attribute.as_str()
-    {
-        names.push(common_name);
-    }
+    let names = collect_textual_names(certificate, is_address)?;
 
     // A wildcard stands for the first label of a host name, and never matches an address.
     let wildcard = match host.split_once('.') {
@@ -234,6 +211,89 @@ fn check_host_name(
     })
 }
 
+/// Returns the certificate's DNS names. Its common name is included only if no alternative name is
+/// of the host's kind, which is either an IP address or a DNS name.
+fn collect_textual_names<'a>(
+    certificate: &'a X509Certificate<'_>,
+    is_host_an_address: bool,
+) -> Result<Vec<&'a str>, CertificateError> {
+    let alternatives =
+        certificate.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
+    let mut names = Vec::new();
+    let mut has_address = false;
+    for name in alternatives.iter().flat_map(|extension| &extension.value.general_names) {
+        match name {
+            GeneralName::DNSName(name) => names.push(*name),
+            GeneralName::IPAddress(_) => has_address = true,
+            _ => {}
+        }
+    }
+
+    let has_name_of_host_kind = if is_host_an_address { has_address } else { !names.is_empty() };
+    if !has_name_of_host_kind
+        && let Some(attribute) = certificate.subject().iter_common_name().next()
+        && let Ok(common_name) = attribute.as_str()
+    {
+        names.push(common_name);
+    }
+    Ok(names)
+}
+
+impl ServerVerifier {
+    /// Checks the chain and the name with rustls, which accepts only the forms that the web allows.
+    fn check_strictly(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        roots: &[CertificateDer<'static>],
+        host: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let mut store = RootCertStore::empty();
+        store.add_parsable_certificates(roots.iter().cloned());
+        let certificate = ParsedCertificate::try_from(end_entity)?;
+        verify_server_cert_signed_by_trust_anchor(
+            &certificate,
+            &store,
+            intermediates,
+            now,
+            self.algorithms.all,
+        )?;
+        self.check_name_strictly(end_entity, host)
+    }
+
+    /// Checks the chain and the name, and also accepts the forms that only libpq allows.
+    fn check_leniently(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        roots: &[CertificateDer<'static>],
+        host: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let certificate = parse(end_entity)?;
+        check_chain(&certificate, intermediates, roots, now)
+            .map_err(|error| chain_error(error, &certificate))?;
+        if self.check_name_strictly(end_entity, host).is_err() {
+            check_host_name(&certificate, host)?;
+        }
+        Ok(())
+    }
+
+    /// Checks with rustls that the certificate is for `host`, if the TLS mode requires that.
+    fn check_name_strictly(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        host: &ServerName<'_>,
+    ) -> Result<(), Error> {
+        if !self.checks_name {
+            return Ok(());
+        }
+        let certificate = ParsedCertificate::try_from(end_entity)?;
+        verify_server_name(&certificate, host)
+    }
+}
+
 impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
@@ -243,49 +303,23 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // The strict checks are those of rustls, which accepts only the forms that the web allows.
-        let check_name_strictly = || -> Result<(), Error> {
-            if !self.checks_name {
-                return Ok(());
-            }
-            let certificate = ParsedCertificate::try_from(end_entity)?;
-            verify_server_name(&certificate, host)
-        };
-
-        let check_strictly = |roots: &[CertificateDer<'static>]| {
-            let mut store = RootCertStore::empty();
-            store.add_parsable_certificates(roots.iter().cloned());
-            let certificate = ParsedCertificate::try_from(end_entity)?;
-            verify_server_cert_signed_by_trust_anchor(
-                &certificate,
-                &store,
-                intermediates,
-                now,
-                self.algorithms.all,
-            )?;
-            check_name_strictly()
-        };
-
         match &self.issuers {
             TrustedIssuers::Any => return Ok(ServerCertVerified::assertion()),
-            TrustedIssuers::System(roots) => check_strictly(roots)?,
+            TrustedIssuers::System(roots) => {
+                self.check_strictly(end_entity, intermediates, roots, host, now)?;
+            }
             // A private CA may also issue the forms that only libpq accepts, such as X.509
             // version 1. If a strict check fails, the more lenient one decides.
             TrustedIssuers::Private(roots) => {
                 let anchors = eligible_trust_anchors(roots, intermediates, now);
-                if check_strictly(&anchors).is_err() {
-                    let certificate = parse(end_entity)?;
-                    check_chain(&certificate, intermediates, roots, now)
-                        .map_err(|error| chain_error(error, &certificate))?;
-                    if check_name_strictly().is_err() {
-                        check_host_name(&certificate, host)?;
-                    }
+                if self.check_strictly(end_entity, intermediates, &anchors, host, now).is_err() {
+                    self.check_leniently(end_entity, intermediates, roots, host, now)?;
                 }
             }
         }
 
-        let certificate = parse(end_entity)?;
         // Whichever check has passed, the key must be allowed for a TLS server.
+        let certificate = parse(end_entity)?;
         check_key_usage(&certificate)?;
         Ok(ServerCertVerified::assertion())
     }

@@ -6,7 +6,8 @@ use writ_model::approval::impact::{DryRunResult, Impact, RowChanges, RowCounts};
 use writ_model::approval::template::RULE_PREFIX;
 use writ_model::approval::{BASIS_CHANGED_REASON, GrantBinding, MORE_ROWS_REASON, ticket};
 use writ_model::{
-    ApprovalId, BasisDigest, HoldTerms, StatementFacts, StatementKind, Verdict, sqlstate,
+    ApprovalId, BasisDigest, HoldTerms, JointDigest, StatementFacts, StatementKind, Verdict,
+    sqlstate,
 };
 use writ_policy::session::deployment::APPROVED_RULE;
 
@@ -27,54 +28,67 @@ const REPEATED_REQUESTS_MAX: u32 = 16;
 type Held<E> = HeldStatement<<E as Engine>::Decision>;
 
 impl<E: Engine> AdmissionAttempt<'_, E> {
-    /// Requests approval, unless the statement is too large to show to approvers in full.
+    /// Handles a statement that policy holds for approval. Usually this requests the approval, but
+    /// the engine can also delay or refuse the statement, and a deployment's approval can cover it.
     #[cold]
     pub(super) fn hold_for_approval(&mut self, number: u64, terms: &HoldTerms) -> Outcome<E> {
-        let decision = self.decision;
-        match self.engine.can_hold(decision) {
-            HoldCheck::Wait => return AdmissionOutcome::Wait,
-            HoldCheck::Refuse(error) => return self.record_and_refuse(number, None, error),
-            // A deployment's own approval covers the dropping of empty objects.
-            HoldCheck::DropsNoData => {
-                if self.engine.context().enforcer.admission.deployment.is_some()
-                    && let Some(allowed) = decision.overridden_by(APPROVED_RULE, Verdict::Allow)
-                {
-                    return self.record_intent_and_admit(
-                        number,
-                        &allowed,
-                        None,
-                        AdmissionKind::Covered,
-                    );
-                }
-            }
-            HoldCheck::Hold => {}
+        match self.engine.can_hold(self.decision) {
+            HoldCheck::Wait => AdmissionOutcome::Wait,
+            HoldCheck::Refuse(error) => self.record_and_refuse(number, None, error),
+            HoldCheck::DropsNoData => self
+                .admit_under_deployment(number)
+                .unwrap_or_else(|| self.request_approval_if_valid(number, terms)),
+            HoldCheck::Hold => self.request_approval_if_valid(number, terms),
         }
+    }
 
-        // Approvers must see the whole statement.
+    /// Admits a statement that drops only empty objects, which a deployment's own approval covers.
+    /// Returns `None` if the statement still needs an approval.
+    fn admit_under_deployment(&mut self, number: u64) -> Option<Outcome<E>> {
+        let decision = self.decision;
+        if self.engine.context().enforcer.admission.deployment.is_some()
+            && let Some(allowed) = decision.overridden_by(APPROVED_RULE, Verdict::Allow)
+        {
+            let own_approval = None;
+            let kind = AdmissionKind::Covered;
+            return Some(self.record_intent_and_admit(number, &allowed, own_approval, kind));
+        }
+        None
+    }
+
+    /// Requests the statement's first approval, or refuses it if the request would be invalid.
+    fn request_approval_if_valid(&mut self, number: u64, terms: &HoldTerms) -> Outcome<E> {
         let may_use_template = true;
         let plan = self.plan_hold(may_use_template);
-        if let Some(mut error) = plan.approver_view.too_long_refusal() {
-            error.hint = messages::deployment_hint(decision).unwrap_or(error.hint);
-            return self.record_and_refuse(number, None, error.with_decision(decision, None));
-        }
-
-        // The SQL must name a ticket if the terms require one. A statement of an approved script or
-        // template has that approval's ticket. The control plane checks all requests again.
-        let needs_own_ticket =
-            matches!(plan.purpose, ApprovalPurpose::Waits | ApprovalPurpose::Retry);
-        if needs_own_ticket
-            && let Err(problem) = ticket::find_references_in_sql(
-                &terms.ticket_patterns,
-                &plan.approver_view.statement,
-            )
-        {
-            let text = format!("the statement needs an approval, and {problem}");
-            let error = DiagnosticMessage::error(sqlstate::REFUSED, text, ticket::COMMENT_HINT);
-            return self.record_and_refuse(number, None, error.with_decision(decision, None));
+        if let Some(error) = self.find_request_error(&plan, terms) {
+            let error = error.with_decision(self.decision, None);
+            return self.record_and_refuse(number, None, error);
         }
 
         let repeats = 0;
-        self.request_approval(number, terms, plan, repeats, None)
+        let earlier_dry_run = None;
+        self.request_approval(number, terms, plan, repeats, earlier_dry_run)
+    }
+
+    /// Returns an error if the statement is too long to show to approvers in full, or if it lacks a
+    /// ticket that `terms` require.
+    fn find_request_error(&self, plan: &HoldPlan, terms: &HoldTerms) -> Option<DiagnosticMessage> {
+        if let Some(mut error) = plan.approver_view.too_long_refusal() {
+            error.hint = messages::deployment_hint(self.decision).unwrap_or(error.hint);
+            return Some(error);
+        }
+
+        // A statement of an approved script or template has that approval's ticket. The control
+        // plane checks all requests again.
+        let needs_own_ticket =
+            matches!(plan.purpose, ApprovalPurpose::Waits | ApprovalPurpose::Retry);
+        if !needs_own_ticket {
+            return None;
+        }
+        let sql = &plan.approver_view.statement;
+        let problem = ticket::find_references_in_sql(&terms.ticket_patterns, sql).err()?;
+        let text = format!("the statement needs an approval, and {problem}");
+        Some(DiagnosticMessage::error(sqlstate::REFUSED, text, ticket::COMMENT_HINT))
     }
 
     fn plan_hold(&mut self, may_reuse: bool) -> HoldPlan {
@@ -210,26 +224,37 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             }
         }
 
-        // The measured counts, plus a margin, become the row limits of the approval.
-        let approved_limits = &mut self.engine.context().enforcer.admission.approved;
+        // Measured counts become the row limits of the approval.
         let mut limit = None;
         if let Some(DryRunResult::Measured { tables }) = &mut dry_run {
-            // The real run may always differ from a dry run, as under another time zone. The
-            // counts of a run that exceeded its limit therefore serve as a minimum.
-            if let Some(counts) = approved_limits.last_over_limit_row_counts(digest) {
-                tables.raise_to_at_least(counts);
-            }
-            let margin = request.terms.row_margin.unwrap_or_default();
-            let fallback = fallback_counts_for_empty_dry_run(&self.decision.facts, tables);
-            let row_limits = margin.row_limits_with_margin(tables, &fallback);
+            let row_limits = self.derive_row_limits(tables, &request.terms, digest);
             held.limit = Some(RowLimit::Measured(row_limits.clone(), digest));
             limit = Some(row_limits);
         }
-        approved_limits.forget_over_limit_statement();
+        self.engine.context().enforcer.admission.approved.forget_over_limit_statement();
 
         let impact = self.engine.impact(self.decision);
         request.impact = impact.map(|impact| Impact { dry_run, limit, ..impact });
         self.engine.emit(AdmissionEvent::RequestApproval(request));
+    }
+
+    /// Returns the row limits for the counts of a dry run, which add the margin in `terms`. First
+    /// raises `measured` to the counts of an earlier run that exceeded its limit, if there was one.
+    fn derive_row_limits(
+        &mut self,
+        measured: &mut RowCounts,
+        terms: &HoldTerms,
+        digest: JointDigest,
+    ) -> RowCounts {
+        // The real run may always differ from a dry run, as under another time zone.
+        let approved_limits = &mut self.engine.context().enforcer.admission.approved;
+        if let Some(counts) = approved_limits.last_over_limit_row_counts(digest) {
+            measured.raise_to_at_least(counts);
+        }
+
+        let margin = terms.row_margin.unwrap_or_default();
+        let fallback = fallback_counts_for_empty_dry_run(&self.decision.facts, measured);
+        margin.row_limits_with_margin(measured, &fallback)
     }
 
     /// Advances a held statement after an event. The statement is admitted or refused, or it keeps
@@ -241,19 +266,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             return outcome;
         }
 
-        // If its template does not cover the statement, the statement needs its own approval.
         if held.is_template_claim_rejected() {
-            if let Some(template) = held.template()
-                && let HoldStage::Ended(reason) = &held.stage
-            {
-                let text = format!("template {} does not apply: {reason}", template.terms.name);
-                let notice =
-                    DiagnosticMessage::notice(text, "").with_decision(&held.decision, None);
-                self.send_client_notice(notice);
-            }
-            let may_use_template = false;
-            let repeats = 0;
-            return self.replace_approval_request(may_use_template, repeats, None);
+            return self.request_own_approval(&held);
         }
 
         // E1: a catalog change or the time can turn a hold into a denial within one epoch. No
@@ -267,36 +281,60 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         }
 
         match &held.stage {
-            HoldStage::Requested => self.send_request_after_dry_run(&mut held, None),
+            HoldStage::Requested => {
+                let earlier_dry_run = None;
+                self.send_request_after_dry_run(&mut held, earlier_dry_run);
+                self.keep_waiting(held)
+            }
             // These stages wait for an update from the control plane.
-            HoldStage::Waiting | HoldStage::Using => {}
-            HoldStage::Granted => {
-                if let Some(outcome) = self.use_grant_unless_impact_grew(&mut held) {
-                    return outcome;
-                }
-            }
-            // The grant is consumed. The statement runs if it still means what was approved.
-            HoldStage::Used => {
-                let Some(rechecked) = self.engine.recheck(&mut held, decision) else {
-                    return self.keep_waiting(held);
-                };
-                if let Err(reason) = rechecked {
-                    let error = messages::approved_but_not_run_error(decision, held.id(), &reason);
-                    return self.record_and_refuse(held.number, held.id(), error);
-                }
-                return self.record_approved(&held);
-            }
-            HoldStage::Left | HoldStage::Ended(_) => {
-                // A proposal is recorded as held, not as denied.
-                let decision =
-                    if held.kind == HoldKind::Proposal { &held.decision } else { decision };
-                let error = held.final_error(decision);
-                let mut attempt = AdmissionAttempt { engine: &mut *self.engine, decision };
-                return attempt.record_and_refuse(held.number, held.id(), error);
-            }
+            HoldStage::Waiting | HoldStage::Using => self.keep_waiting(held),
+            HoldStage::Granted => match self.use_grant_unless_impact_grew(&mut held) {
+                Some(outcome) => outcome,
+                None => self.keep_waiting(held),
+            },
+            HoldStage::Used => self.admit_after_recheck(held),
+            HoldStage::Left | HoldStage::Ended(_) => self.refuse_after_hold(&held),
+        }
+    }
+
+    /// Requests an approval for the statement itself, because its template does not cover it. The
+    /// client is told why.
+    fn request_own_approval(&mut self, held: &Held<E>) -> Outcome<E> {
+        if let Some(template) = held.template()
+            && let HoldStage::Ended(reason) = &held.stage
+        {
+            let text = format!("template {} does not apply: {reason}", template.terms.name);
+            let notice = DiagnosticMessage::notice(text, "").with_decision(&held.decision, None);
+            self.send_client_notice(notice);
         }
 
-        self.keep_waiting(held)
+        let may_use_template = false;
+        let repeats = 0;
+        let earlier_dry_run = None;
+        self.replace_approval_request(may_use_template, repeats, earlier_dry_run)
+    }
+
+    /// Admits a statement whose grant is consumed, once the engine has confirmed that it still
+    /// means what was approved.
+    fn admit_after_recheck(&mut self, mut held: Box<Held<E>>) -> Outcome<E> {
+        let decision = self.decision;
+        match self.engine.recheck(&mut held, decision) {
+            None => self.keep_waiting(held),
+            Some(Ok(())) => self.record_approved(&held),
+            Some(Err(reason)) => {
+                let error = messages::approved_but_not_run_error(decision, held.id(), &reason);
+                self.record_and_refuse(held.number, held.id(), error)
+            }
+        }
+    }
+
+    /// Refuses a statement whose request has ended, or that does not wait for its request.
+    fn refuse_after_hold(&mut self, held: &Held<E>) -> Outcome<E> {
+        // A proposal is recorded as held, not as denied.
+        let decision = if held.kind == HoldKind::Proposal { &held.decision } else { self.decision };
+        let error = held.final_error(decision);
+        let mut attempt = AdmissionAttempt { engine: &mut *self.engine, decision };
+        attempt.record_and_refuse(held.number, held.id(), error)
     }
 
     /// Cancels the request if its basis has changed (C4, E5). Returns the outcome of a new request, if there is one.
@@ -335,19 +373,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             let dry_run = self.engine.dry_run(self.decision, digest, is_recheck)?;
             let has_grown = dry_run.counts().is_some_and(|counts| !counts.is_within(approved));
             if has_grown {
-                self.cancel_request(held, MORE_ROWS_REASON);
-                let text = format!("{MORE_ROWS_REASON}; asking again");
-                let hint = "nothing was changed; if rows keep arriving, exclude new ones in the WHERE clause";
-                let notice =
-                    DiagnosticMessage::notice(text, hint).with_decision(self.decision, Some(&id));
-                self.send_client_notice(notice);
-
-                // The new request shows the counts that were just measured.
-                let may_use_template = false;
-                let repeats = held.voided_requests + 1;
-                let outcome =
-                    self.replace_approval_request(may_use_template, repeats, Some(dry_run));
-                return Some(outcome);
+                return Some(self.request_approval_for_more_rows(held, &id, dry_run));
             }
         }
 
@@ -355,6 +381,27 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         self.engine.emit(AdmissionEvent::UseGrant { number, id, digest: binding.digest() });
         held.stage = HoldStage::Using;
         None
+    }
+
+    /// Replaces the request `id` by one that shows the larger counts of `dry_run`, and tells the
+    /// client.
+    fn request_approval_for_more_rows(
+        &mut self,
+        held: &Held<E>,
+        id: &ApprovalId,
+        dry_run: DryRunResult,
+    ) -> Outcome<E> {
+        self.cancel_request(held, MORE_ROWS_REASON);
+
+        let text = format!("{MORE_ROWS_REASON}; asking again");
+        let hint =
+            "nothing was changed; if rows keep arriving, exclude new ones in the WHERE clause";
+        let notice = DiagnosticMessage::notice(text, hint).with_decision(self.decision, Some(id));
+        self.send_client_notice(notice);
+
+        let may_use_template = false;
+        let repeats = held.voided_requests + 1;
+        self.replace_approval_request(may_use_template, repeats, Some(dry_run))
     }
 
     /// Records a statement whose grant is used, and applies the approval's row limit to it.

@@ -295,64 +295,62 @@ impl DatabaseSnapshot {
         self.tags.iter().find(|(column, _)| self.samples.get(column).is_some_and(has_most))
     }
 
-    /// Returns the new columns that SQL has computed from a sensitive column. Each maps to its
-    /// origin, which is that sensitive column and its tag.
+    /// Returns the new columns that SQL has computed from a sensitive column, each with its origin.
     fn columns_derived_from_sensitive<'s>(
         &'s self,
         before: &'s Self,
         used: &UsedColumns,
-    ) -> BTreeMap<ColumnRef, (&'s ColumnRef, &'s Tag)> {
-        use AssignedColumn::{All, AllByName, Named, Position};
-
+    ) -> BTreeMap<ColumnRef, Origin<'s>> {
         // Each sensitive column is its own origin. Tables are tracked by name, because the values
         // may pass through a table that no longer exists.
-        let mut origins = BTreeMap::<&str, BTreeMap<AssignedColumn, _>>::new();
+        let mut origins = BTreeMap::<&str, ColumnOrigins<'s>>::new();
         for (column, tag) in before.tags.iter().chain(&self.tags) {
             let table_origins = origins.entry(&column.relation).or_default();
-            table_origins.insert(Named(column.column.clone()), (column, tag));
+            table_origins.insert(AssignedColumn::Named(column.column.clone()), (column, tag));
         }
 
+        // A filled column inherits its source's origin, so that later assignments can pass it on.
         let uses = used.lock();
         let mut derived = BTreeMap::new();
-        for ColumnAssignment { table, column, source_tables, source_columns } in &uses.assignments {
-            // Find the columns that this assignment fills from a column with a known origin.
-            let mut filled_columns = Vec::new();
-            let source_origins = source_tables.iter().filter_map(|name| origins.get(name.as_str()));
-            for (source, origin) in source_origins.flatten() {
-                let filled = match (column, source) {
-                    // A copy of whole rows fills the column that corresponds to the source.
-                    (All, _) | (AllByName, Named(_)) => source,
-                    (_, Named(name)) if source_columns.contains(name) => column,
-                    _ => continue,
-                };
-                filled_columns.push((filled.clone(), *origin));
-            }
-
-            // They inherit that origin, so that later assignments can pass it on.
-            for (filled, origin) in filled_columns {
-                let table_origins = origins.entry(table).or_default();
-                for relation in self.catalog.relations_named(table).filter(is_user_table) {
-                    let target = match &filled {
-                        Named(name) => relation.column(name),
-                        Position(position) => relation.columns.get(*position),
-                        All | AllByName => None,
-                    };
-                    let Some(target) = target else { continue };
-
-                    // A flag such as `has_email` is not a copy. Existing columns are not reported,
-                    // because applications rely on them.
-                    let is_boolean = target.type_category == 'B';
-                    let is_new = !before.columns.contains(&column_key(relation, target));
-                    if is_new && !is_boolean {
-                        table_origins.insert(Named(target.name.clone()), origin);
-                        derived.insert(column_ref(relation, target), origin);
-                    }
+        for assignment in &uses.assignments {
+            for (filled, origin) in columns_filled_from_known_origin(assignment, &origins) {
+                let table_origins = origins.entry(&assignment.table).or_default();
+                for (table, column) in self.find_new_columns(before, &assignment.table, &filled) {
+                    table_origins.insert(AssignedColumn::Named(column.name.clone()), origin);
+                    derived.insert(column_ref(table, column), origin);
                 }
                 table_origins.insert(filled, origin);
             }
         }
-
         derived
+    }
+
+    /// Returns the columns that `filled` refers to in the tables named `table_name`, if they are
+    /// new since `before` and could hold a copy of a value.
+    fn find_new_columns<'a>(
+        &'a self,
+        before: &Self,
+        table_name: &'a str,
+        filled: &'a AssignedColumn,
+    ) -> Vec<(&'a Relation, &'a Column)> {
+        let mut columns = Vec::new();
+        for table in self.catalog.relations_named(table_name).filter(is_user_table) {
+            let column = match filled {
+                AssignedColumn::Named(name) => table.column(name),
+                AssignedColumn::Position(position) => table.columns.get(*position),
+                AssignedColumn::All | AssignedColumn::AllByName => None,
+            };
+            let Some(column) = column else { continue };
+
+            // A flag such as `has_email` is not a copy. Existing columns are not reported, because
+            // applications rely on them.
+            let is_boolean = column.type_category == 'B';
+            let is_new = !before.columns.contains(&column_key(table, column));
+            if is_new && !is_boolean {
+                columns.push((table, column));
+            }
+        }
+        columns
     }
 
     /// Returns the changes since `before`.
@@ -447,4 +445,33 @@ impl DatabaseSnapshot {
 fn unqualified_column_name(object: &ObjectDefinition) -> Option<&str> {
     let qualified = object.name.strip_prefix("column ")?;
     qualified.rsplit('.').next()
+}
+
+/// The sensitive column that another column's values come from, and its tag.
+type Origin<'s> = (&'s ColumnRef, &'s Tag);
+
+/// The known origins of one table's columns.
+type ColumnOrigins<'s> = BTreeMap<AssignedColumn, Origin<'s>>;
+
+/// Returns the columns that `assignment` fills from a column with a known origin, each with that
+/// origin. The keys of `origins` are table names.
+fn columns_filled_from_known_origin<'s>(
+    assignment: &ColumnAssignment,
+    origins: &BTreeMap<&str, ColumnOrigins<'s>>,
+) -> Vec<(AssignedColumn, Origin<'s>)> {
+    use AssignedColumn::{All, AllByName, Named};
+    let ColumnAssignment { column, source_tables, source_columns, .. } = assignment;
+
+    let mut filled_columns = Vec::new();
+    let source_origins = source_tables.iter().filter_map(|name| origins.get(name.as_str()));
+    for (source, origin) in source_origins.flatten() {
+        let filled = match (column, source) {
+            // A copy of whole rows fills the column that corresponds to the source.
+            (All, _) | (AllByName, Named(_)) => source,
+            (_, Named(name)) if source_columns.contains(name) => column,
+            _ => continue,
+        };
+        filled_columns.push((filled.clone(), *origin));
+    }
+    filled_columns
 }

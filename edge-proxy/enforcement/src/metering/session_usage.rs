@@ -223,20 +223,9 @@ impl<S: Default> SessionUsage<S> {
             }
         }
 
-        // What a cursor has already returned counts against its limits.
-        let remaining = |max: Option<u64>, used: u64| max.map(|max| max.saturating_sub(used));
-        let mut rows_left = limits.rows_max;
-        let mut bytes_left = limits.bytes_max;
         let cursor_names: Vec<Box<[u8]>> =
             self.cursors_used_by(facts, portal).map(Into::into).collect();
-        for name in &cursor_names {
-            let Some(cursor) = self.cursors.get(name) else { continue };
-            limits.tighten(&cursor.limits);
-            let cursor_rows_left = remaining(cursor.limits.rows_max, cursor.rows);
-            let cursor_bytes_left = remaining(cursor.limits.bytes_max, cursor.bytes);
-            rows_left = tighter_limit(rows_left, cursor_rows_left);
-            bytes_left = tighter_limit(bytes_left, cursor_bytes_left);
-        }
+        let (rows_left, bytes_left) = self.apply_cursor_limits(&cursor_names, &mut limits);
 
         let balances = accounts.remaining(&limits.budgets, now);
         self.meter = Some(Box::new(StatementMeter {
@@ -255,6 +244,27 @@ impl<S: Default> SessionUsage<S> {
             check,
             measured: None,
         }));
+    }
+
+    /// Tightens `limits` to those of the named cursors. Returns the rows and the bytes that are
+    /// left, because what a cursor has already returned counts against its limits.
+    #[inline]
+    fn apply_cursor_limits(
+        &self,
+        cursor_names: &[Box<[u8]>],
+        limits: &mut Limits,
+    ) -> (Option<u64>, Option<u64>) {
+        let remaining = |max: Option<u64>, used: u64| max.map(|max| max.saturating_sub(used));
+        let mut rows_left = limits.rows_max;
+        let mut bytes_left = limits.bytes_max;
+        for name in cursor_names {
+            let Some(cursor) = self.cursors.get(name) else { continue };
+            limits.tighten(&cursor.limits);
+            rows_left = tighter_limit(rows_left, remaining(cursor.limits.rows_max, cursor.rows));
+            bytes_left =
+                tighter_limit(bytes_left, remaining(cursor.limits.bytes_max, cursor.bytes));
+        }
+        (rows_left, bytes_left)
     }
 
     /// Charges the rows and bytes sent so far to the budgets, and reloads their balances to include

@@ -23,7 +23,9 @@ use writ_model::{DurationMs, SessionChannel, SessionId, Timestamp};
 pub use self::handle::{ChangeKey, Handle, handle_prefix};
 pub use self::state::ChangeState;
 use crate::Refusal;
-use crate::gateway::{Caller, Failed, Gateway, HeldRequest, RequestStage, SessionRequest};
+use crate::gateway::{
+    Caller, Completed, Failed, Gateway, GatewaySession, HeldRequest, RequestStage, SessionRequest,
+};
 
 /// The time for which a result is kept, and for which the same call does not run again.
 const RESULT_TTL: DurationMs = DurationMs::from_seconds(60 * 60);
@@ -89,20 +91,7 @@ impl Changes {
             return Ok((Handle { session: earlier.session.clone(), key }, true));
         }
 
-        // Each unfinished change has a session, so their number is limited.
-        let unfinished_count = attempts
-            .iter()
-            .filter(|(other, _)| other.delegation == key.delegation)
-            .filter(|(_, attempt)| attempt.finished_at.lock().is_none())
-            .count();
-        if unfinished_count >= OPEN_PER_DELEGATION_MAX {
-            let message =
-                format!("{OPEN_PER_DELEGATION_MAX} changes of this delegation are unfinished");
-            return Err(Refusal::too_many_requests(&message, "wait for them, or cancel some"));
-        }
-        if attempts.len() >= ATTEMPTS_IN_MEMORY_MAX {
-            Self::evict_first_finished(&mut attempts);
-        }
+        Self::make_room_for_attempt(&mut attempts, &key)?;
 
         let attempt = Arc::new(Attempt {
             session: self.gateway.new_session_id(),
@@ -124,6 +113,28 @@ impl Changes {
         });
 
         Ok((handle, false))
+    }
+
+    /// Makes room in `attempts` for the change `key`. Fails if its delegation has too many
+    /// unfinished changes, each of which has a session.
+    fn make_room_for_attempt(
+        attempts: &mut HashMap<ChangeKey, Arc<Attempt>>,
+        key: &ChangeKey,
+    ) -> Result<(), Refusal> {
+        let unfinished_count = attempts
+            .iter()
+            .filter(|(other, _)| other.delegation == key.delegation)
+            .filter(|(_, attempt)| attempt.finished_at.lock().is_none())
+            .count();
+        if unfinished_count >= OPEN_PER_DELEGATION_MAX {
+            let message =
+                format!("{OPEN_PER_DELEGATION_MAX} changes of this delegation are unfinished");
+            return Err(Refusal::too_many_requests(&message, "wait for them, or cancel some"));
+        }
+        if attempts.len() >= ATTEMPTS_IN_MEMORY_MAX {
+            Self::evict_first_finished(attempts);
+        }
+        Ok(())
     }
 
     /// Returns the handle of the attempt on disk, unless it has expired or is known not to have
@@ -165,8 +176,6 @@ impl Changes {
         database: &str,
         sql: &str,
     ) -> ChangeState {
-        const NO_ROW_LIMIT: i32 = 0;
-
         let channel = SessionChannel::ProposeChange;
         let request = SessionRequest { database, channel, session: handle.session.clone() };
         let mut connection = match self.gateway.connect(caller, request).await {
@@ -178,6 +187,32 @@ impl Changes {
         if let Err(refusal) = self.save_attempt(handle, None).await {
             return ChangeState::NotRun(refusal);
         }
+
+        let result = Self::run_cancellable(&mut *connection, sql, attempt).await;
+        match result {
+            Ok(completed) => ChangeState::Done(completed),
+            Err(Failed::Rejected(refusal) | Failed::NeedsApproval(refusal)) => {
+                ChangeState::NotRun(refusal)
+            }
+            // After a lost session, only the control plane can show that nothing has run.
+            Err(Failed::Lost(refusal)) => {
+                let recorded_state = self.state_from_control_plane(caller, &handle.session).await;
+                match recorded_state {
+                    ChangeState::NotRun(_) => ChangeState::NotRun(refusal),
+                    _ => ChangeState::Unknown,
+                }
+            }
+        }
+    }
+
+    /// Runs `sql`, and cancels it if `attempt` is cancelled. The attempt's state shows any approval
+    /// request that the statement waits for.
+    async fn run_cancellable(
+        connection: &mut dyn GatewaySession,
+        sql: &str,
+        attempt: &Attempt,
+    ) -> Result<Completed, Failed> {
+        const NO_ROW_LIMIT: i32 = 0;
 
         // A cancel request that arrives too early has no effect, so it is repeated. This future
         // never finishes: the result always comes from the statement.
@@ -201,24 +236,9 @@ impl Changes {
                 result => result,
             }
         };
-        let result = tokio::select! {
+        tokio::select! {
             result = run_statement => result,
             never = cancel_when_asked => never,
-        };
-
-        match result {
-            Ok(completed) => ChangeState::Done(completed),
-            Err(Failed::Rejected(refusal) | Failed::NeedsApproval(refusal)) => {
-                ChangeState::NotRun(refusal)
-            }
-            // After a lost session, only the control plane can show that nothing has run.
-            Err(Failed::Lost(refusal)) => {
-                let recorded_state = self.state_from_control_plane(caller, &handle.session).await;
-                match recorded_state {
-                    ChangeState::NotRun(_) => ChangeState::NotRun(refusal),
-                    _ => ChangeState::Unknown,
-                }
-            }
         }
     }
 

@@ -15,11 +15,11 @@ use writ_enforcement::profile::{
 use writ_enforcement::screening::{
     VERBATIM_COMMENT, ValueDetector, looks_redacted, masked_detector_tags,
 };
-use writ_enforcement::{EngineDecision, StatementDecision};
+use writ_enforcement::{EngineDecision, StatementDecision, TouchedColumn};
 use writ_model::approval::impact::{WriteCause, WrittenTable};
-use writ_model::{ColumnRef, RelationUse, StatementKind};
-use writ_mysql::SessionEffects;
+use writ_model::{Column, ColumnRef, Decision, Relation, RelationUse, StatementKind};
 use writ_mysql::decision::{MysqlOutcome, MysqlRequest};
+use writ_mysql::{SessionEffects, StatementAnalysis};
 use writ_policy::session::PolicyContext;
 
 use crate::disclosure::plan_disclosures;
@@ -88,7 +88,7 @@ pub(super) fn screening_of(
     let mut screening = ScreenedColumns::default();
     let mut screened_columns = Vec::new();
 
-    // Each used column is either screened or exempt. Only text and JSON can be screened.
+    // Each used column is either screened or exempt.
     for used in relations {
         let Some(relation) = database.catalog.shared.relation_by_oid(used.oid) else { continue };
         // A view's columns come from its tables, which are also listed.
@@ -97,23 +97,12 @@ pub(super) fn screening_of(
         }
 
         for column in relation.columns.iter().filter(|column| used.columns.contains(&column.name)) {
-            let is_json = column.type_name == "json";
-            let is_string = column.type_category == 'S';
-            let holds_text = is_json || is_string;
-            let needs_screening = holds_text
-                && is_screened(
-                    relation,
-                    column,
-                    &database.sensitive,
-                    &database.known,
-                    request.masks,
-                );
-            if !needs_screening {
+            if !needs_screening(relation, column, request) {
                 screening.exempt.insert(column.name.clone());
                 continue;
             }
 
-            if is_json {
+            if column.type_name == "json" {
                 screening.json.insert(column.name.clone());
             }
             screened_columns.push(ColumnRef {
@@ -141,6 +130,60 @@ pub(super) fn screening_of(
     Some(screening)
 }
 
+/// Returns true if the values of `column` must be screened. Only text and JSON can be.
+fn needs_screening(relation: &Relation, column: &Column, request: &MysqlRequest<'_>) -> bool {
+    let is_json = column.type_name == "json";
+    let is_string = column.type_category == 'S';
+    let database = request.database;
+    (is_json || is_string)
+        && is_screened(relation, column, &database.sensitive, &database.known, request.masks)
+}
+
+/// The parts of a statement's audit record that are the same for every execution.
+struct ConstantRecord {
+    profile: EncodedStatement,
+    touched_columns: Vec<TouchedColumn>,
+    /// True if the record omits the statement's values.
+    redact_binds: bool,
+}
+
+impl ConstantRecord {
+    /// Describes the statement `text` for the audit log. `is_masked` is true if it reads masks.
+    fn new(
+        text: &[u8],
+        analysis: &StatementAnalysis,
+        policy: &Decision,
+        request: &MysqlRequest<'_>,
+        is_masked: bool,
+    ) -> Self {
+        let facts = &analysis.facts;
+        let tags_of = |column: &ColumnRef| request.database.sensitive.tags(column);
+        let mut profile = new_statement_profile(
+            &facts_to_record(analysis),
+            policy,
+            request.masks,
+            &tags_of,
+            is_masked,
+            analysis.masked_sql.is_some(),
+        );
+
+        // The record omits values that may be sensitive. A rule can make it omit the SQL too.
+        let touched = touched_columns(&profile);
+        let redacts_record = request.policy.policies.redacts_record(&policy.rules);
+        let redact_binds = redacts_record
+            || may_have_password(facts)
+            || may_copy_sensitive(policy, facts)
+            || may_involve_sensitive_columns(&touched, facts);
+        if !redacts_record {
+            profile.text = statement_text_for_record(text, facts, redact_binds, || {
+                analysis.sql_without_literals()
+            });
+        }
+
+        Self { profile: EncodedStatement::from(&profile), touched_columns: touched, redact_binds }
+    }
+}
+
 /// Returns true if the SQL contains [`VERBATIM_COMMENT`].
 fn is_verbatim(text: &[u8]) -> bool {
     text.windows(VERBATIM_COMMENT.len()).any(|it| it == VERBATIM_COMMENT.as_bytes())
@@ -148,7 +191,7 @@ fn is_verbatim(text: &[u8]) -> bool {
 
 /// Returns the facts with the tables to which triggers add rows.
 fn facts_to_record(
-    analysis: &writ_mysql::StatementAnalysis,
+    analysis: &StatementAnalysis,
 ) -> std::borrow::Cow<'_, writ_model::StatementFacts> {
     let mut facts = std::borrow::Cow::Borrowed(&analysis.facts);
     for inserted in &analysis.trigger_inserts {
@@ -164,10 +207,7 @@ fn may_have_password(facts: &writ_model::StatementFacts) -> bool {
     [StatementKind::Role, StatementKind::Grant].iter().any(|it| facts.kinds.contains(it))
 }
 
-fn has_literal_with_mask(
-    analysis: &writ_mysql::StatementAnalysis,
-    masks: &BTreeSet<String>,
-) -> bool {
+fn has_literal_with_mask(analysis: &StatementAnalysis, masks: &BTreeSet<String>) -> bool {
     !masks.is_empty() && analysis.literals().any(|it| contains_any(&decode_hex_literal(it), masks))
 }
 
@@ -208,30 +248,8 @@ impl MysqlDecision {
         let MysqlOutcome { mut analysis, decision: policy, sqlstate, data_check } = outcome;
         let mut insertable_masks = std::mem::take(&mut analysis.insertable_masks);
 
-        // The profile is the part of the audit record that is the same for every execution.
         let facts = &analysis.facts;
-        let tags_of = |column: &ColumnRef| request.database.sensitive.tags(column);
-        let mut profile = new_statement_profile(
-            &facts_to_record(&analysis),
-            &policy,
-            request.masks,
-            &tags_of,
-            is_masked,
-            analysis.masked_sql.is_some(),
-        );
-
-        // The record omits values that may be sensitive. A rule can make it omit the SQL too.
-        let touched = touched_columns(&profile);
-        let redacts_record = request.policy.policies.redacts_record(&policy.rules);
-        let redact_binds = redacts_record
-            || may_have_password(facts)
-            || may_copy_sensitive(&policy, facts)
-            || may_involve_sensitive_columns(&touched, facts);
-        if !redacts_record {
-            profile.text = statement_text_for_record(text, facts, redact_binds, || {
-                analysis.sql_without_literals()
-            });
-        }
+        let record = ConstantRecord::new(text, &analysis, &policy, request, is_masked);
 
         // Screened text and masks must not be written back as data, unless the client marks the
         // statement as verbatim.
@@ -254,16 +272,16 @@ impl MysqlDecision {
             may_signal_masked_value: analysis.may_signal_masked_value,
             common: StatementDecision {
                 text: text.into(),
-                profile: EncodedStatement::from(&profile),
+                profile: record.profile,
                 inputs: details.inputs,
                 facts: Arc::new(analysis.facts),
                 policy,
                 sqlstate,
-                touched_columns: touched.into(),
+                touched_columns: record.touched_columns.into(),
                 may_sync_at_commit: false,
                 is_measured,
                 disclosure,
-                redact_binds,
+                redact_binds: record.redact_binds,
             },
             sql: analysis.sql,
             masked_sql: analysis.masked_sql,

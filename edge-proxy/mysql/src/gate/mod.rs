@@ -202,14 +202,8 @@ impl MysqlGate {
             outcome.sqlstate = sqlstate::UNAVAILABLE;
         }
 
-        // The scope of the disclosure index is computed once for the current masks.
-        let actor = self.authorization().actor();
-        let sensitive = self.state().tables.sensitive.list();
-        let scope = self.disclosures.get_or_init(|| {
-            DisclosureScope::new(&self.state().config, actor, sensitive, &self.masks).map(Box::new)
-        });
-        let decision =
-            Arc::new(MysqlDecision::new(text, outcome, details, &request, scope.as_deref()));
+        let scope = self.disclosure_scope();
+        let decision = Arc::new(MysqlDecision::new(text, outcome, details, &request, scope));
 
         if is_cacheable && let Some((policy, details)) = new_cache_entry {
             // The facts are in memory once as the key, and once in their recorded form.
@@ -219,6 +213,17 @@ impl MysqlGate {
         }
 
         decision
+    }
+
+    /// Returns the scope of the disclosure index, if the principal's results are indexed. It is
+    /// computed once for the current masks.
+    fn disclosure_scope(&self) -> Option<&DisclosureScope> {
+        let actor = self.authorization().actor();
+        let sensitive = self.state().tables.sensitive.list();
+        let scope = self.disclosures.get_or_init(|| {
+            DisclosureScope::new(&self.state().config, actor, sensitive, &self.masks).map(Box::new)
+        });
+        scope.as_deref()
     }
 
     /// Decides a write again if it has changed more than its facts say.

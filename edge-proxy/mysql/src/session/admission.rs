@@ -22,9 +22,12 @@ use writ_model::{
 };
 use writ_mysql::{EdgeCall, quote_name};
 
+use super::closing::lost_access_error;
 use super::exchange::{Exchange, revoked_failure};
-use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest};
+use super::measurement::can_undo;
+use super::{MysqlSession, RequestForm, Run, ServerSideState, SessionPhase, StatementRequest};
 use crate::estimate::{RowEstimate, RowEstimateQuery};
+use crate::gate::MysqlGate;
 use crate::gate::decision::MysqlDecision;
 use crate::gate::state::DdlProgress;
 use crate::outbox::{MysqlEffect, MysqlStep};
@@ -61,7 +64,7 @@ impl MysqlSession {
         // The rate limit may delay or refuse the request, and lost access ends the session.
         let kind = request_kind(&request.form);
         let start = self.enforcer.begin_request(&mut self.gate, kind, cx.now);
-        let mut readiness = match start {
+        let readiness = match start {
             RequestStart::Ready(ready) => Ok(ready),
             RequestStart::Refuse(error) => Err(*error),
             RequestStart::Wait => return self.keep_admitting(request),
@@ -75,49 +78,44 @@ impl MysqlSession {
                 return false;
             }
         };
-        if let Some(error) = self.lost_access_error() {
+        if let Some(error) = lost_access_error(&self.server, &self.gate) {
             self.end(&error, EndReason::Revoked, cx);
             return false;
         }
 
-        let decision = self.decide(&mut request, cx.now);
-
         // If the catalog may be out of date, it is reloaded once and the statement decided again.
-        let has_unknown_table = decision
-            .facts
-            .opaque
-            .iter()
-            .any(|reason| matches!(reason, OpaqueReason::UnknownRelation(_)));
-        let may_be_stale =
-            has_unknown_table || self.gate.source().ddl_progress() == DdlProgress::Unread;
-        if may_be_stale && !request.has_reloaded {
+        let decision = self.decide(&mut request, cx.now);
+        if may_need_newer_catalog(&self.gate, &decision) && !request.has_reloaded {
             request.has_reloaded = true;
             self.reload_catalog(cx);
             return self.keep_admitting(request);
         }
 
-        // A statement that cannot run, whatever policy says, is recorded and refused.
-        if readiness.is_ok()
-            && let Some(obstacle) = self.find_obstacle(&request, &decision)
-        {
-            readiness = Err(obstacle);
+        match readiness {
+            Ok(ready) => self.admit_decided(request, &decision, ready, cx),
+            Err(error) => self.refuse_unrunnable(&request, &decision, error, cx),
         }
-        let ready = match readiness {
-            Ok(ready) => ready,
-            Err(error) => {
-                let mut engine = self.engine(&request, cx);
-                abandon_pending_admission(&mut engine, "the statement can no longer run");
-                let run = record_unrunnable_statement(&mut engine, &decision, error);
-                return self.refuse(run, Some(&request), cx);
-            }
-        };
+    }
+
+    /// Takes the next step for a decided statement that has passed the rate limit: refuses it,
+    /// prepares it, checks its data, or tries to start it. Returns false if it has to wait.
+    fn admit_decided(
+        &mut self,
+        mut request: Box<StatementRequest>,
+        decision: &Arc<MysqlDecision>,
+        ready: ReadyRequest,
+        cx: &mut MysqlStep<'_>,
+    ) -> bool {
+        if let Some(obstacle) = self.find_obstacle(&request, decision) {
+            return self.refuse_unrunnable(&request, decision, obstacle, cx);
+        }
 
         // Preparing a statement runs nothing, so it can skip the rest of admission.
         if matches!(request.form, RequestForm::Prepare)
-            && let Some(permit) = PreparePermit::new(&decision)
+            && let Some(permit) = PreparePermit::new(decision)
         {
             self.enforcer.throttle.end_request();
-            self.start_prepare(request, permit);
+            self.phase = Exchange::for_prepare(request, permit);
             return true;
         }
 
@@ -132,7 +130,21 @@ impl MysqlSession {
             return true;
         }
 
-        self.try_start(request, &decision, ready, cx)
+        self.try_start(request, decision, ready, cx)
+    }
+
+    /// Records and refuses a statement that cannot run, whatever policy says.
+    fn refuse_unrunnable(
+        &mut self,
+        request: &StatementRequest,
+        decision: &Arc<MysqlDecision>,
+        error: DiagnosticMessage,
+        cx: &mut MysqlStep<'_>,
+    ) -> bool {
+        let mut engine = self.engine(request, cx);
+        abandon_pending_admission(&mut engine, "the statement can no longer run");
+        let run = record_unrunnable_statement(&mut engine, decision, error);
+        self.refuse(run, Some(request), cx)
     }
 
     /// Starts a statement once it has its approval and its record. Returns false while it waits
@@ -212,47 +224,7 @@ impl MysqlSession {
             return Some(DiagnosticMessage::error(NEEDS_PREPARE, reason, "prepare it again"));
         }
 
-        self.find_routing_obstacle(request, decision)
-    }
-
-    /// Returns the reason why a statement cannot run, if it is one that the edge answers itself or
-    /// runs on the main login.
-    fn find_routing_obstacle(
-        &self,
-        request: &StatementRequest,
-        decision: &MysqlDecision,
-    ) -> Option<DiagnosticMessage> {
-        let effects = &decision.session;
-        let uses_main_login = self.gate.moves_to_main_login(decision);
-
-        // A prepared statement exists only on the session's own connection to the server.
-        let is_prepared = matches!(request.form, RequestForm::Prepare | RequestForm::Execute(..));
-        let is_answered_by_edge = effects.kill.is_some() || effects.call.is_some();
-        if is_prepared && (uses_main_login || is_answered_by_edge) {
-            let reason = "this statement cannot be prepared in this session";
-            let hint = "send it as a plain query";
-            return Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint));
-        }
-
-        // The main login's connection has none of the session's state. Listing triggers is exempt.
-        let needs_session_state =
-            self.server.has_table_locks || effects.uses_variables || effects.reads_earlier_values;
-        if uses_main_login && !effects.shows_triggers && needs_session_state {
-            let reason = "this statement runs on a separate connection, which lacks this session's table locks, variables and temporary tables";
-            let hint = "run UNLOCK TABLES first, and write values into the statement; or use `writ migrate`";
-            return Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint));
-        }
-
-        // Some of the edge's own calls are restricted to administrators.
-        if let Some(call) = effects.call
-            && !may_make_call(self.gate.authorization().actor(), call)
-        {
-            let reason = "only a member of admins may make this call";
-            let hint = "ask an administrator";
-            return Some(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint));
-        }
-
-        None
+        find_routing_obstacle(&self.server, &self.gate, request, decision)
     }
 
     pub(super) fn refuse(
@@ -312,20 +284,12 @@ impl MysqlSession {
             return None;
         }
 
-        let database = self.default_database(request).map_or("", String::as_str);
+        let database =
+            request.default_database(&self.prepared, &self.server.names).map_or("", String::as_str);
         let sql_mode = &self.server.settings.sql_mode;
         let query =
             RowEstimateQuery::new(database, sql_mode, decision.forwarded_text(), request.values());
         Some(RowEstimate::Planned(query))
-    }
-
-    /// Returns the default database of a statement.
-    fn default_database(&self, request: &StatementRequest) -> Option<&String> {
-        let prepared = match &request.form {
-            RequestForm::Execute(id, _) => self.prepared.get(id),
-            RequestForm::Query | RequestForm::Prepare => None,
-        };
-        prepared.map_or(&self.server.names.database, |it| &it.scope.0).as_ref()
     }
 
     /// Delivers an update on the approval request of statement `number`.
@@ -333,6 +297,48 @@ impl MysqlSession {
         let notice = self.enforcer.admission.on_approval(number, update);
         cx.out.effects.extend(notice.map(|it| MysqlEffect::Report(Box::new(it))));
     }
+}
+
+/// Returns the reason why a statement cannot run, if it is one that the edge answers itself or
+/// runs on the main login.
+fn find_routing_obstacle(
+    server: &ServerSideState,
+    gate: &MysqlGate,
+    request: &StatementRequest,
+    decision: &MysqlDecision,
+) -> Option<DiagnosticMessage> {
+    let effects = &decision.session;
+    let uses_main_login = gate.moves_to_main_login(decision);
+
+    // A prepared statement exists only on the session's own connection to the server.
+    let is_prepared = matches!(request.form, RequestForm::Prepare | RequestForm::Execute(..));
+    let is_answered_by_edge = effects.kill.is_some() || effects.call.is_some();
+    if is_prepared && (uses_main_login || is_answered_by_edge) {
+        let reason = "this statement cannot be prepared in this session";
+        let hint = "send it as a plain query";
+        return Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint));
+    }
+
+    // The main login's connection has none of the session's state. Listing triggers is exempt.
+    let needs_session_state =
+        server.has_table_locks || effects.uses_variables || effects.reads_earlier_values;
+    if uses_main_login && !effects.shows_triggers && needs_session_state {
+        let reason = "this statement runs on a separate connection, which lacks this session's table locks, variables and temporary tables";
+        let hint =
+            "run UNLOCK TABLES first, and write values into the statement; or use `writ migrate`";
+        return Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint));
+    }
+
+    // Some of the edge's own calls are restricted to administrators.
+    if let Some(call) = effects.call
+        && !may_make_call(gate.authorization().actor(), call)
+    {
+        let reason = "only a member of admins may make this call";
+        let hint = "ask an administrator";
+        return Some(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint));
+    }
+
+    None
 }
 
 impl<'s> Engine for CurrentStatement<'s, '_> {
@@ -424,27 +430,12 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         let is_in_transaction = server.status & IN_TRANSACTION != 0;
         let blocks_others = waits && (server.has_table_locks || is_in_transaction);
 
-        // Approvers see the requester's comments first, and then the session state that the
-        // statement depends on, in the form of SQL.
-        let mut lines = leading_comment_lines(&String::from_utf8_lossy(&decision.text));
-
-        if let Some(database) = self.session.default_database(self.request)
-            && *database != gate.state().database.dbname
-        {
-            lines.push(format!("USE {};", quote_name(database)));
-        }
-        let changed_settings = server.settings.differences_from(&server.first_settings).join(", ");
-        if !changed_settings.is_empty() {
-            lines.push(format!("SET {changed_settings};"));
-        }
-        // An executable comment looks like an ordinary one, so approvers see the SQL without any.
-        lines.push(String::from_utf8_lossy(&decision.sql).trim().to_owned());
-
+        let statement = self.statement_for_approvers(decision);
         let values = self.request.values().map(BoundValues::describe).unwrap_or_default();
         let settings: Vec<String> = server.settings.behavior_assignments().collect();
         HoldPlan {
             purpose,
-            approver_view: ApproverView { statement: lines.join("\n"), values },
+            approver_view: ApproverView { statement, values },
             context: DigestBuilder::new("writ mysql hold context v1").field(&settings).finish(),
             expires_after: blocks_others.then_some(HOLD_TIMEOUT_WITH_LOCKS),
         }
@@ -460,7 +451,7 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         _: JointDigest,
         _: bool,
     ) -> Option<DryRunResult> {
-        Some(match self.session.can_undo(decision) {
+        Some(match can_undo(&self.session.gate, decision) {
             // The limit is set once the estimate has arrived.
             true => DryRunResult::Estimated { rows_max: 0 },
             false => DryRunResult::not_measured("the statement may be impossible to roll back"),
@@ -489,6 +480,28 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
     }
 }
 
+impl CurrentStatement<'_, '_> {
+    /// Returns the text that approvers see: the requester's comments, the session state that the
+    /// statement depends on in the form of SQL, and the statement itself.
+    fn statement_for_approvers(&self, decision: &MysqlDecision) -> String {
+        let MysqlSession { gate, prepared, server, .. } = &*self.session;
+        let mut lines = leading_comment_lines(&String::from_utf8_lossy(&decision.text));
+
+        if let Some(database) = self.request.default_database(prepared, &server.names)
+            && *database != gate.state().database.dbname
+        {
+            lines.push(format!("USE {};", quote_name(database)));
+        }
+        let changed_settings = server.settings.differences_from(&server.first_settings).join(", ");
+        if !changed_settings.is_empty() {
+            lines.push(format!("SET {changed_settings};"));
+        }
+        // An executable comment looks like an ordinary one, so approvers see the SQL without any.
+        lines.push(String::from_utf8_lossy(&decision.sql).trim().to_owned());
+        lines.join("\n")
+    }
+}
+
 /// Returns the comments at the start of `sql`, which have the requester's reason and ticket. Each
 /// becomes one line comment, so that it cannot pass for SQL.
 fn leading_comment_lines(sql: &str) -> Vec<String> {
@@ -510,6 +523,13 @@ fn request_kind(form: &RequestForm) -> RequestKind {
         RequestForm::Prepare => RequestKind::Prepare,
         RequestForm::Execute(..) => RequestKind::Execute,
     }
+}
+
+/// Returns true if the statement names an unknown table, or the catalog lacks recent DDL.
+fn may_need_newer_catalog(gate: &MysqlGate, decision: &MysqlDecision) -> bool {
+    let mut reasons = decision.facts.opaque.iter();
+    reasons.any(|reason| matches!(reason, OpaqueReason::UnknownRelation(_)))
+        || gate.source().ddl_progress() == DdlProgress::Unread
 }
 
 fn may_make_call(actor: &writ_model::Actor, call: EdgeCall) -> bool {

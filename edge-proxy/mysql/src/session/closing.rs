@@ -10,7 +10,8 @@ use writ_enforcement::{
 use writ_model::{StatementKind, Verdict, sqlstate};
 
 use super::exchange::{Exchange, ExchangeStep, SessionFailure, UndoScope};
-use super::{MysqlSession, RequestForm, SessionPhase, StatementRequest};
+use super::{MysqlSession, RequestForm, ServerSideState, SessionPhase, StatementRequest};
+use crate::gate::MysqlGate;
 use crate::outbox::{MysqlEffect, MysqlStep};
 use crate::wire::reply::IN_TRANSACTION;
 
@@ -86,15 +87,6 @@ impl MysqlSession {
         }
     }
 
-    /// Returns the error for a session that holds real values which are now masked for its principal.
-    pub(super) fn lost_access_error(&self) -> Option<DiagnosticMessage> {
-        let column = self.server.retained_columns.iter().find(|it| self.gate.is_masked(it))?;
-        let reason = format!(
-            "column {column} is now masked for you, and this session's variables or temporary tables may hold its values"
-        );
-        Some(DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, reason, "connect again"))
-    }
-
     /// Checks the session against the latest configuration. Returns the reason if its running
     /// statement has lost its access.
     pub fn find_lost_access(&mut self, cx: &mut MysqlStep<'_>) -> Option<LostAccess> {
@@ -103,14 +95,7 @@ impl MysqlSession {
         let request = exchange.request.as_ref()?;
         let old_decision = Arc::clone(&run.decision);
         let unmasked_columns = exchange.unmasked_columns.clone();
-
-        // Deciding modifies a request, so a copy is used. The decision needs no bound values.
-        let form = match request.form {
-            RequestForm::Execute(id, _) => RequestForm::Execute(id, Default::default()),
-            RequestForm::Query | RequestForm::Prepare => RequestForm::Query,
-        };
-        let mut request_copy = StatementRequest::new(Arc::clone(&request.text), form);
-        request_copy.undone = request.undone.clone();
+        let mut request_copy = copy_for_decision(request);
 
         // The session must still be authorized, and no column that it reads may have become masked.
         if let Err(error) = self.gate.refresh_inputs(cx.now) {
@@ -255,4 +240,28 @@ impl MysqlSession {
 
         ActivitySnapshot { state, statement_count: self.statement_count(), text }
     }
+}
+
+/// Returns a copy of `request` that can be decided without changing the original. A decision needs
+/// no bound values, so the copy has none.
+fn copy_for_decision(request: &StatementRequest) -> StatementRequest {
+    let form = match request.form {
+        RequestForm::Execute(id, _) => RequestForm::Execute(id, Default::default()),
+        RequestForm::Query | RequestForm::Prepare => RequestForm::Query,
+    };
+    let mut copy = StatementRequest::new(Arc::clone(&request.text), form);
+    copy.undone = request.undone.clone();
+    copy
+}
+
+/// Returns the error for a session that holds real values which are now masked for its principal.
+pub(super) fn lost_access_error(
+    server: &ServerSideState,
+    gate: &MysqlGate,
+) -> Option<DiagnosticMessage> {
+    let column = server.retained_columns.iter().find(|it| gate.is_masked(it))?;
+    let reason = format!(
+        "column {column} is now masked for you, and this session's variables or temporary tables may hold its values"
+    );
+    Some(DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, reason, "connect again"))
 }

@@ -1,5 +1,6 @@
 //! Reads the client's next command. A command that is not listed here is refused (C9).
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
@@ -8,7 +9,7 @@ use writ_model::{Denial, sqlstate};
 use writ_mysql::quote_name;
 
 use super::exchange::{Exchange, ExchangeStep};
-use super::{MysqlSession, RequestForm, SessionPhase, StatementRequest};
+use super::{MysqlSession, PreparedStatement, RequestForm, SessionPhase, StatementRequest};
 use crate::outbox::MysqlStep;
 use crate::wire::command;
 use crate::wire::error::{PACKET_TOO_LARGE, UNKNOWN_COMMAND};
@@ -26,6 +27,11 @@ fn malformed_refusal() -> DiagnosticMessage {
         "the command is malformed",
         REPORT_DRIVER_HINT,
     )
+}
+
+/// Returns the phase in which the session admits the statement `text`.
+fn admitting(text: &[u8], form: RequestForm) -> SessionPhase {
+    SessionPhase::Admitting(Box::new(StatementRequest::new(text.into(), form)))
 }
 
 impl MysqlSession {
@@ -47,7 +53,7 @@ impl MysqlSession {
                 // The error continues the numbering of the packet that the client sent.
                 let received_sequence = input.get(FRAME_SEQUENCE_OFFSET).copied();
                 self.sequence = received_sequence.unwrap_or(FIRST_SEQUENCE).wrapping_add(1);
-                let refusal = self.bad_packet_refusal(error);
+                let refusal = bad_packet_refusal(self.packet_bytes_max, error);
                 self.end_for_bad_packet(&refusal, cx);
                 return false;
             }
@@ -65,22 +71,6 @@ impl MysqlSession {
         let consumed = packet.consumed;
         input.advance(consumed);
         true
-    }
-
-    /// Returns the error for input from the client that is not a valid packet.
-    fn bad_packet_refusal(&self, error: PacketError) -> DiagnosticMessage {
-        match error {
-            PacketError::OutOfOrder => DiagnosticMessage::error(
-                sqlstate::PROTOCOL_VIOLATION,
-                "the packets are out of order",
-                REPORT_DRIVER_HINT,
-            ),
-            PacketError::TooLarge => DiagnosticMessage::error(
-                PACKET_TOO_LARGE,
-                format!("the packet has more than {} bytes", self.packet_bytes_max),
-                "send smaller statements",
-            ),
-        }
     }
 
     /// Ends a session whose input cannot be split into packets any more.
@@ -116,13 +106,13 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) -> Result<(), DiagnosticMessage> {
         match code {
-            command::QUERY => self.enter_admission(body, RequestForm::Query),
-            command::STMT_PREPARE => self.enter_admission(body, RequestForm::Prepare),
+            command::QUERY => self.phase = admitting(body, RequestForm::Query),
+            command::STMT_PREPARE => self.phase = admitting(body, RequestForm::Prepare),
             // A change of the default database is decided as the equivalent SQL statement.
             command::INIT_DB => {
                 let database = std::str::from_utf8(body).map_err(|_| malformed_refusal())?;
                 let sql = format!("USE {}", quote_name(database));
-                self.enter_admission(sql.as_bytes(), RequestForm::Query);
+                self.phase = admitting(sql.as_bytes(), RequestForm::Query);
             }
             command::PING => {
                 self.phase = Exchange::without_statement([ExchangeStep::Command(command::PING)])
@@ -133,7 +123,7 @@ impl MysqlSession {
                 self.use_prepared_statement(code, body, cx)?
             }
             // The client expects no reply to these two, not even an error.
-            command::STMT_CLOSE => self.close_prepared_statement(body, cx),
+            command::STMT_CLOSE => close_prepared_statement(&mut self.prepared, body, cx),
             command::STMT_SEND_LONG_DATA => self.store_long_data(body, cx),
             _ => {
                 return Err(DiagnosticMessage::error(
@@ -144,12 +134,6 @@ impl MysqlSession {
             }
         }
         Ok(())
-    }
-
-    /// Makes `text` the statement that the session admits next.
-    fn enter_admission(&mut self, text: &[u8], form: RequestForm) {
-        let request = StatementRequest::new(text.into(), form);
-        self.phase = SessionPhase::Admitting(Box::new(request));
     }
 
     fn start_reset(&mut self) {
@@ -201,12 +185,6 @@ impl MysqlSession {
         Ok(())
     }
 
-    fn close_prepared_statement(&mut self, body: &[u8], cx: &mut MysqlStep<'_>) {
-        if let Some(closed) = FieldReader(body).long().and_then(|id| self.prepared.remove(&id)) {
-            close_on_server(closed.server_id, cx);
-        }
-    }
-
     /// Keeps a part of a value until the execution, so that the decision and an approval cover it.
     fn store_long_data(&mut self, body: &[u8], cx: &mut MysqlStep<'_>) {
         let mut fields = FieldReader(body);
@@ -230,6 +208,32 @@ impl MysqlSession {
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
         self.prepared.values().flat_map(|it| it.parameters.long_data.values()).map(Vec::len).sum()
+    }
+}
+
+/// Returns the error for input from the client that is not a valid packet.
+fn bad_packet_refusal(packet_bytes_max: usize, error: PacketError) -> DiagnosticMessage {
+    match error {
+        PacketError::OutOfOrder => DiagnosticMessage::error(
+            sqlstate::PROTOCOL_VIOLATION,
+            "the packets are out of order",
+            REPORT_DRIVER_HINT,
+        ),
+        PacketError::TooLarge => DiagnosticMessage::error(
+            PACKET_TOO_LARGE,
+            format!("the packet has more than {packet_bytes_max} bytes"),
+            "send smaller statements",
+        ),
+    }
+}
+
+fn close_prepared_statement(
+    prepared: &mut HashMap<u32, PreparedStatement>,
+    body: &[u8],
+    cx: &mut MysqlStep<'_>,
+) {
+    if let Some(closed) = FieldReader(body).long().and_then(|id| prepared.remove(&id)) {
+        close_on_server(closed.server_id, cx);
     }
 }
 

@@ -15,8 +15,11 @@ use writ_model::{ColumnRef, DurationMs, StatementKind, sqlstate};
 use writ_mysql::catalog::MysqlCatalog;
 
 use super::own_statements::restore_row_count;
-use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest, measurement};
+use super::{
+    MysqlSession, RequestForm, Run, ServerSideState, SessionPhase, StatementRequest, measurement,
+};
 use crate::disclosure::{DisclosureReader, ReplyForm};
+use crate::gate::decision::MysqlDecision;
 use crate::outbox::{MysqlEffect, MysqlStep};
 use crate::screening::{ResultScreen, ScreenedColumns};
 use crate::settings::{READ_ONLY_STATEMENT, SETTINGS_QUERY, lock_timeout_statement};
@@ -116,6 +119,15 @@ impl Exchange {
         }))
     }
 
+    pub(super) fn for_prepare(request: Box<StatementRequest>, _: PreparePermit) -> SessionPhase {
+        let steps = [ExchangeStep::Prepare].into();
+        SessionPhase::Exchanging(Box::new(Self {
+            request: Some(request),
+            steps,
+            ..Self::default()
+        }))
+    }
+
     pub(super) fn for_data_check(request: Box<StatementRequest>) -> SessionPhase {
         let steps = [ExchangeStep::CheckData].into();
         SessionPhase::Exchanging(Box::new(Self {
@@ -131,16 +143,27 @@ impl Exchange {
     }
 }
 
-impl MysqlSession {
-    pub(super) fn start_prepare(&mut self, request: Box<StatementRequest>, _: PreparePermit) {
-        let exchange = Exchange {
-            request: Some(request),
-            steps: [ExchangeStep::Prepare].into(),
-            ..Exchange::default()
-        };
-        self.phase = SessionPhase::Exchanging(Box::new(exchange));
+impl ServerSideState {
+    /// Notes the tags that a statement hides, and returns the screening for its reply.
+    ///
+    /// Variables and earlier results may hold values that an earlier statement read. A statement
+    /// that reads them is screened for every tag that the session has hidden so far.
+    fn update_screening(&mut self, decision: &MysqlDecision) -> Option<ScreenedColumns> {
+        let mut screening = decision.screening.clone();
+        if let Some(rules) = &screening {
+            self.screened_tags.extend(&rules.masked_tags);
+        }
+        let reads_session_state =
+            decision.session.uses_variables || decision.session.reads_earlier_values;
+        if reads_session_state && !self.screened_tags.is_empty() {
+            let rules = screening.get_or_insert_with(ScreenedColumns::default);
+            rules.masked_tags.clone_from(&self.screened_tags);
+        }
+        screening
     }
+}
 
+impl MysqlSession {
     /// Starts the exchange that sends an admitted statement to the server and relays its reply.
     pub(super) fn start_statement(
         &mut self,
@@ -154,25 +177,13 @@ impl MysqlSession {
         self.plan_steps_before_statement(&request, &run, &mut exchange);
         exchange.steps.push_back(ExchangeStep::Statement);
 
-        // Variables and earlier results may hold values that an earlier statement read. A statement
-        // that reads them is screened for every tag that the session has hidden so far.
-        let mut screening = decision.screening.clone();
-        if let Some(rules) = &screening {
-            self.server.screened_tags.extend(&rules.masked_tags);
-        }
-        let reads_session_state =
-            decision.session.uses_variables || decision.session.reads_earlier_values;
-        if reads_session_state && !self.server.screened_tags.is_empty() {
-            let rules = screening.get_or_insert_with(ScreenedColumns::default);
-            rules.masked_tags.clone_from(&self.server.screened_tags);
-        }
-
         // Two readers inspect the reply: one screens its values, and one records disclosures.
         let form = ReplyForm {
             is_binary: request.values().is_some(),
             is_utf8: !self.server.names.is_latin1,
             has_exact_origins: decision.has_exact_origins,
         };
+        let screening = self.server.update_screening(&decision);
         exchange.screen = screening.map(|rules| ResultScreen::new(rules, form.is_binary));
         exchange.disclosures =
             decision.disclosure.clone().map(|plan| DisclosureReader::new(plan, form));
@@ -222,7 +233,7 @@ impl MysqlSession {
 
         // A change that may be refused for its row count must remain undoable.
         let needs_savepoint = self.enforcer.usage.is_metering(run.number)
-            && self.can_undo(decision)
+            && measurement::can_undo(&self.gate, decision)
             && (self.enforcer.has_approved_row_limit(decision)
                 || measurement::may_need_undo(decision));
         if needs_savepoint {
@@ -435,48 +446,15 @@ impl MysqlSession {
 
     /// Ends an exchange whose steps are done: completes the reply to the client, records the
     /// statement's outcome, and enters the next phase.
-    fn finish_exchange(&mut self, exchange: Exchange, cx: &mut MysqlStep<'_>) {
-        let Exchange { request, run, last_packet, undo, is_cancelled, own_status, .. } = exchange;
+    fn finish_exchange(&mut self, mut exchange: Exchange, cx: &mut MysqlStep<'_>) {
         let runs_again = exchange.runs_again && self.closing.is_none();
-        let next_request = if runs_again { request } else { None };
+        let next_request = if runs_again { exchange.request.take() } else { None };
 
         // A request that runs again gets its reply from that run.
         if next_request.is_none() {
-            let refusal = run.as_ref().and_then(|run| run.refusal.as_deref());
-            if let Some(error) = refusal {
-                self.send_error(error, cx);
-            } else if let Some(mut packet) = last_packet {
-                // The client must see the state of its own transaction, and not that of the edge's.
-                let used_main_login = own_status.is_some();
-                if undo == UndoScope::OwnTransaction || used_main_login {
-                    set_transaction_flags(&mut packet, self.server.status);
-                }
-                // The choice of a plan can depend on the statistics of masked columns (E3).
-                if run.as_ref().is_some_and(|run| run.decision.is_masked()) {
-                    clear_plan_flags(&mut packet);
-                }
-                self.send_to_client(&packet, cx);
-            }
+            self.complete_reply(&mut exchange, cx);
         }
-
-        if let Some(mut run) = run {
-            if run.error_code().is_none() {
-                let additional_rows = 0;
-                run.note_command_tag(
-                    run.decision.command_tag(run.rows).as_bytes(),
-                    additional_rows,
-                );
-            }
-            self.record_outcome(&run, is_cancelled, cx);
-
-            // Refused settings get a record of their own. The statement's record has policy's
-            // decision, which was made before the new values were known.
-            if exchange.has_restored_settings
-                && let Some(error) = run.refusal.as_deref()
-            {
-                self.record_denial("SET", error, cx);
-            }
-        }
+        self.record_exchange(&mut exchange, cx);
 
         self.phase = match next_request {
             Some(request) => SessionPhase::Admitting(request),
@@ -487,6 +465,45 @@ impl MysqlSession {
         if let Some(closing) = self.closing.take() {
             self.sequence = 1;
             self.end(&closing.error, closing.reason, cx);
+        }
+    }
+
+    /// Sends the client the edge's refusal, or else the last packet of the server's reply.
+    fn complete_reply(&mut self, exchange: &mut Exchange, cx: &mut MysqlStep<'_>) {
+        let run = exchange.run.as_ref();
+        if let Some(error) = run.and_then(|run| run.refusal.as_deref()) {
+            self.send_error(error, cx);
+            return;
+        }
+        let Some(mut packet) = exchange.last_packet.take() else { return };
+
+        // The client must see the state of its own transaction, and not that of the edge's.
+        let used_main_login = exchange.own_status.is_some();
+        if exchange.undo == UndoScope::OwnTransaction || used_main_login {
+            set_transaction_flags(&mut packet, self.server.status);
+        }
+        // The choice of a plan can depend on the statistics of masked columns (E3).
+        if run.is_some_and(|run| run.decision.is_masked()) {
+            clear_plan_flags(&mut packet);
+        }
+        self.send_to_client(&packet, cx);
+    }
+
+    /// Records the outcome of the exchange's statement, if it has one.
+    fn record_exchange(&mut self, exchange: &mut Exchange, cx: &mut MysqlStep<'_>) {
+        let Some(mut run) = exchange.run.take() else { return };
+        if run.error_code().is_none() {
+            let additional_rows = 0;
+            run.note_command_tag(run.decision.command_tag(run.rows).as_bytes(), additional_rows);
+        }
+        self.record_outcome(&run, exchange.is_cancelled, cx);
+
+        // Refused settings get a record of their own. The statement's record has policy's
+        // decision, which was made before the new values were known.
+        if exchange.has_restored_settings
+            && let Some(error) = run.refusal.as_deref()
+        {
+            self.record_denial("SET", error, cx);
         }
     }
 }

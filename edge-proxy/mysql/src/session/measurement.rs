@@ -12,6 +12,7 @@ use writ_model::{StatementFacts, StatementKind, Timestamp, Verdict};
 
 use super::exchange::{Exchange, UndoScope};
 use super::{MysqlSession, StatementRequest};
+use crate::gate::MysqlGate;
 use crate::gate::decision::MysqlDecision;
 use crate::outbox::MysqlStep;
 use crate::wire::reply::duplicate_count;
@@ -87,14 +88,18 @@ fn count_by_table(facts: &StatementFacts, changes: RowChanges) -> RowCounts {
     RowCounts(has_rows.then(|| (names.join(", "), changes)).into_iter().collect())
 }
 
-impl MysqlSession {
-    /// Returns true if a statement changes rows, and the edge can roll that back.
-    pub(super) fn can_undo(&self, decision: &MysqlDecision) -> bool {
-        decision.facts.changes_rows()
-            && !decision.facts.rows.is_unmeasurable
-            && !self.gate.moves_to_main_login(decision)
+/// Returns the measurement of a write of `rows` rows. Existing rows of the session's temporary
+/// tables do not count, unless another table is joined to them and could be the real target.
+fn measure_write(facts: &StatementFacts, rows: u64, changes: &RowChanges) -> WriteMeasurement {
+    let uses_only_temporary_tables = facts.writes.is_empty() && facts.reads.is_empty();
+    let mut measurement = WriteMeasurement { rows, ..WriteMeasurement::default() };
+    if !uses_only_temporary_tables {
+        measurement.existing_rows = changes.updated.saturating_add(changes.deleted);
     }
+    measurement
+}
 
+impl MysqlSession {
     /// Applies policy and its limits to the rows that a statement has changed. If policy holds the
     /// statement for them, it is admitted again at once, because its client may be unable to repeat
     /// it in the same session.
@@ -118,24 +123,29 @@ impl MysqlSession {
             self.enforcer.admission.approved.complete_row_limit_check(check, None, run.rows);
         }
 
-        // Policy reviews the measurement. Existing rows of the session's temporary tables do not
-        // count, unless another table is joined to them and could be the real target.
-        let uses_only_temporary_tables = facts.writes.is_empty() && facts.reads.is_empty();
-        let mut measurement = WriteMeasurement { rows: run.rows, ..WriteMeasurement::default() };
-        if !uses_only_temporary_tables {
-            measurement.existing_rows = changes.updated.saturating_add(changes.deleted);
-        }
+        // Policy reviews the measurement.
+        let measurement = measure_write(facts, run.rows, &changes);
         let review =
             self.gate.review_write(&run.decision, measurement, request.undone.as_ref(), cx.now);
         meter.on_measured(&run.decision, Some(count_by_table(facts, changes)), review);
 
         // The statement is refused for exceeding a limit only if it can still be undone.
-        if exchange.undo == UndoScope::None {
-            return;
+        if exchange.undo != UndoScope::None {
+            self.enforce_row_limits(exchange, cx.now);
         }
+    }
+
+    /// Refuses a measured statement that has exceeded a limit on its rows. If an approval could
+    /// overcome the refusal, the statement is marked to be admitted again after its rollback.
+    fn enforce_row_limits(&mut self, exchange: &mut Exchange, now: Timestamp) {
+        let Some(run) = &mut exchange.run else { return };
+        let Some(request) = &mut exchange.request else { return };
+        let Some(meter) = &mut self.enforcer.usage.meter else { return };
+
+        let facts = &run.decision.facts;
         let budgets = self.gate.authorization().accounts();
         let rows_in_new_table = 0;
-        let cutoff = meter.on_rows_changed(facts, run.rows, rows_in_new_table, budgets, cx.now);
+        let cutoff = meter.on_rows_changed(facts, run.rows, rows_in_new_table, budgets, now);
         let Some(cutoff) = cutoff else { return };
         run.refusal = Some(Box::new(cutoff.message(&run.decision)));
 
@@ -147,7 +157,7 @@ impl MysqlSession {
             request.has_exceeded_approval = has_exceeded_approval;
             request.own_rows_undone = run.rows;
             let undone = meter.measurement();
-            exchange.runs_again = self.decide_after_undo(request, undone, cx.now);
+            exchange.runs_again = self.decide_after_undo(request, undone, now);
         }
     }
 
@@ -168,4 +178,11 @@ impl MysqlSession {
         let is_within_limit = policy.limits.rows_affected_max.is_none_or(|max| rows <= max);
         matches!(policy.verdict, Verdict::Hold(_)) && is_within_limit
     }
+}
+
+/// Returns true if a statement changes rows, and the edge can roll that back.
+pub(super) fn can_undo(gate: &MysqlGate, decision: &MysqlDecision) -> bool {
+    decision.facts.changes_rows()
+        && !decision.facts.rows.is_unmeasurable
+        && !gate.moves_to_main_login(decision)
 }

@@ -91,6 +91,20 @@ impl StatementRequest {
             RequestForm::Query | RequestForm::Prepare => None,
         }
     }
+
+    /// Returns the default database of the statement. A prepared one keeps the database that it was
+    /// prepared under.
+    fn default_database<'s>(
+        &self,
+        prepared: &'s HashMap<u32, PreparedStatement>,
+        names: &'s NameScope,
+    ) -> Option<&'s String> {
+        let statement = match &self.form {
+            RequestForm::Execute(id, _) => prepared.get(id),
+            RequestForm::Query | RequestForm::Prepare => None,
+        };
+        statement.map_or(&names.database, |it| &it.scope.0).as_ref()
+    }
 }
 
 #[derive(Debug)]

@@ -1,17 +1,18 @@
 //! Handles each packet of the server's replies: relays, screens and counts those for the client, and acts on the edge's own.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use writ_enforcement::{DiagnosticMessage, EndReason, EngineDecision, RefreshInputs};
+use writ_enforcement::{DiagnosticMessage, EndReason, Enforcer, EngineDecision, RefreshInputs};
 use writ_model::facts::SessionEffect;
-use writ_model::sqlstate;
+use writ_model::{DurationMs, sqlstate};
 
 use super::commands::close_on_server;
 use super::exchange::{
     Exchange, ExchangeStep, SessionFailure, UndoScope, invalid_reply_failure, revoked_failure,
 };
-use super::{MysqlSession, PreparedStatement, RequestForm};
+use super::{MysqlSession, PreparedStatement, RequestForm, Run, ServerSideState};
 use crate::gate::decision::MysqlDecision;
 use crate::gate::state::DdlProgress;
 use crate::outbox::MysqlStep;
@@ -93,9 +94,14 @@ impl MysqlSession {
             ReplyPart::Error if step == ExchangeStep::Statement && !is_autocommit => {
                 self.server.status |= IN_TRANSACTION
             }
-            ReplyPart::Prepared { id, parameters } => {
-                self.store_prepared_statement(exchange, id, parameters, cx)
-            }
+            ReplyPart::Prepared { id, parameters } => store_prepared_statement(
+                &mut self.prepared,
+                &self.server,
+                exchange,
+                id,
+                parameters,
+                cx,
+            ),
             ReplyPart::ColumnCount
             | ReplyPart::Column
             | ReplyPart::Row
@@ -159,44 +165,6 @@ impl MysqlSession {
         }
 
         Ok(())
-    }
-
-    /// Remembers the statement that the server has just prepared under the id `server_id`.
-    fn store_prepared_statement(
-        &mut self,
-        exchange: &Exchange,
-        server_id: u32,
-        parameter_count: u16,
-        cx: &mut MysqlStep<'_>,
-    ) {
-        let Some(request) = &exchange.request else { return };
-        let Some(decided) = &request.decided else { return };
-        let sent = Arc::clone(&decided.decision);
-
-        // During an execution, the edge has prepared an existing statement again. The client keeps
-        // its id, and the new statement replaces the old one on the server.
-        if let RequestForm::Execute(client_id, _) = &request.form {
-            if let Some(prepared) = self.prepared.get_mut(client_id) {
-                close_on_server(prepared.server_id, cx);
-                prepared.server_id = server_id;
-                prepared.sent = sent;
-                prepared.parser_settings = self.server.settings.parser_settings();
-            }
-            return;
-        }
-
-        // The client knows a new statement by the server's id.
-        let names = &self.server.names;
-        let prepared = PreparedStatement {
-            text: Arc::clone(&request.text),
-            sent,
-            server_id,
-            scope: (names.database.clone(), names.is_latin1),
-            parser_settings: self.server.settings.parser_settings(),
-            decided: request.decided.clone(),
-            parameters: ParameterState::new(parameter_count),
-        };
-        self.prepared.insert(server_id, prepared);
     }
 
     /// Acts on the successful end of a statement that the edge has added.
@@ -272,30 +240,16 @@ impl MysqlSession {
         self.server.hide_server_message(&run.decision, part, &mut payload)?;
         let detector = self.gate.source().value_detector();
         if let Some(screen) = &mut exchange.screen {
-            match part {
-                ReplyPart::ColumnCount => screen.start_result(),
-                ReplyPart::Column => screen.add_column(&payload)?,
-                ReplyPart::Row => {
-                    let screened_count = screen.screen_row(payload.to_mut(), detector)?;
-                    cx.out.values_screened += screened_count;
-                }
-                ReplyPart::Error => screen.screen_error(payload.to_mut(), detector),
-                ReplyPart::End { .. } | ReplyPart::Metadata | ReplyPart::Prepared { .. } => {}
-            }
+            let screened_count = screen.screen_packet(part, &mut payload, detector)?;
+            cx.out.values_screened += screened_count;
         }
 
         // Rows count against the statement's limits. A row that exceeds one cancels the statement.
         match part {
             ReplyPart::Row if run.refusal.is_none() => {
-                let usage = &mut self.enforcer.usage;
-                let row_bytes = payload.len() as u64;
-                let cutoff = usage.meter.as_mut().and_then(|meter| meter.on_row(row_bytes));
-                if let Some(cutoff) = cutoff {
-                    run.refusal = Some(Box::new(cutoff.message(&run.decision)));
+                count_row(&mut self.enforcer, run, payload.len() as u64);
+                if run.refusal.is_some() {
                     self.cancel_on_server(cx);
-                } else {
-                    run.rows += 1;
-                    usage.rows_seen += u64::from(usage.is_counting);
                 }
             }
             ReplyPart::End { changed_rows, .. } => run.rows = run.rows.saturating_add(changed_rows),
@@ -305,14 +259,9 @@ impl MysqlSession {
 
         // Record what the client learns. After a refusal it gets no more of the reply, but it can
         // still read the warnings that the last packet reports.
-        let run = exchange.run.as_ref()?;
-        let is_refused = run.refusal.is_some();
-        let may_disclose = is_last || !is_refused;
-        if may_disclose && let Some(reader) = &mut exchange.disclosures {
-            let plan = || Some(Arc::clone(&reader.plan));
-            let collector =
-                self.enforcer.disclosure_collector(run.number, plan, cx.journal, cx.now)?;
-            reader.read_packet(part, &payload, collector)?;
+        let is_refused = exchange.run.as_ref()?.refusal.is_some();
+        if is_last || !is_refused {
+            collect_disclosures(&mut self.enforcer, exchange, part, &payload, cx)?;
         }
 
         // The last packet is held back until the steps after the statement are done.
@@ -332,75 +281,168 @@ impl MysqlSession {
         // The server's count is read first, because the check adjusts it.
         let affected_rows = exchange.run.as_ref().map_or(0, |run| run.rows);
         self.check_changed_rows(exchange, cx);
+
+        exchange.plan_cleanup();
+        exchange.plan_refresh(self.gate.lock_timeout);
+
         let Some(run) = &exchange.run else { return };
-        let decision = &run.decision;
-        let has_failed = run.error_code().is_some();
-
-        // The edge's own commit overwrites `ROW_COUNT()`, which is -1 after an error or a result.
         if exchange.undo == UndoScope::OwnTransaction {
-            let has_count = !has_failed && !decision.facts.rows.has_returning;
-            let row_count = if has_count { affected_rows.cast_signed() } else { -1 };
-            self.server.replaced_row_count = Some(row_count);
+            self.server.save_row_count(run, affected_rows);
         }
-        if !has_failed && let Some(has_locks) = decision.session.has_table_locks {
-            self.server.has_table_locks = has_locks;
+        self.server.update_table_locks(run);
+
+        let effects = &run.decision.session;
+        if effects.creates.is_some() || !effects.drops.is_empty() {
+            self.server.update_temporary_tables(run);
+            self.gate.note_names_changed();
+        }
+    }
+}
+
+impl Exchange {
+    /// Queues the steps that end whatever the edge started before the client's statement.
+    fn plan_cleanup(&mut self) {
+        let Some(run) = &self.run else { return };
+        let used_main_login = self.own_status.is_some();
+        if used_main_login {
+            self.steps.push_back(ExchangeStep::LeaveMainLogin);
         }
 
-        // Whatever the edge started before the statement now ends.
-        let steps = &mut exchange.steps;
-        let used_main_login = exchange.own_status.is_some();
-        if used_main_login {
-            steps.push_back(ExchangeStep::LeaveMainLogin);
-        }
-        match exchange.undo {
+        match self.undo {
             UndoScope::OwnTransaction => {
-                if has_failed {
-                    steps.push_back(ExchangeStep::Rollback);
+                if run.error_code().is_some() {
+                    self.steps.push_back(ExchangeStep::Rollback);
                 }
-                steps.push_back(ExchangeStep::EnableAutocommit);
+                self.steps.push_back(ExchangeStep::EnableAutocommit);
             }
             // Only the edge's refusal needs a rollback. The server has already undone a statement
             // that failed there, and after a deadlock the savepoint too.
             UndoScope::Savepoint if run.refusal.is_some() && run.sqlstate.is_none() => {
-                steps.push_back(ExchangeStep::RollbackToSavepoint);
+                self.steps.push_back(ExchangeStep::RollbackToSavepoint);
             }
             UndoScope::Savepoint | UndoScope::None => {}
         }
+    }
+
+    /// Queues the steps that react to the statement's changes of settings and definitions.
+    fn plan_refresh(&mut self, lock_timeout_max: Option<DurationMs>) {
+        let Some(run) = &self.run else { return };
+        let facts = &run.decision.facts;
 
         // The client may not raise its lock timeout above the configured limit.
         let sets_lock_timeout =
-            LOCK_TIMEOUT_VARIABLES.iter().any(|name| decision.facts.settings.contains(*name));
+            LOCK_TIMEOUT_VARIABLES.iter().any(|name| facts.settings.contains(*name));
         if sets_lock_timeout
-            && !has_failed
-            && let Some(max) = self.gate.lock_timeout
+            && run.error_code().is_none()
+            && let Some(max) = lock_timeout_max
         {
-            steps.push_back(ExchangeStep::CapLockTimeout(max));
+            self.steps.push_back(ExchangeStep::CapLockTimeout(max));
         }
 
-        // Later decisions depend on the settings, the catalog and the temporary tables.
-        if decision.facts.session.contains(&SessionEffect::Names) {
-            steps.push_back(ExchangeStep::ReadSettings);
+        // Later decisions depend on the settings and the catalog.
+        if facts.session.contains(&SessionEffect::Names) {
+            self.steps.push_back(ExchangeStep::ReadSettings);
         }
-        if decision.facts.session.contains(&SessionEffect::Definitions) {
-            steps.push_back(ExchangeStep::ReloadCatalog);
+        if facts.session.contains(&SessionEffect::Definitions) {
+            self.steps.push_back(ExchangeStep::ReloadCatalog);
         }
-        self.update_temporary_tables(decision, has_failed);
+    }
+}
+
+impl ServerSideState {
+    /// Saves the value of `ROW_COUNT()`, which the edge's own commit overwrites. It is -1 after an
+    /// error or a result.
+    fn save_row_count(&mut self, run: &Run, affected_rows: u64) {
+        let has_count = run.error_code().is_none() && !run.decision.facts.rows.has_returning;
+        self.replaced_row_count = Some(if has_count { affected_rows.cast_signed() } else { -1 });
+    }
+
+    /// Notes whether a finished statement has locked or unlocked tables.
+    fn update_table_locks(&mut self, run: &Run) {
+        if run.error_code().is_none()
+            && let Some(has_locks) = run.decision.session.has_table_locks
+        {
+            self.has_table_locks = has_locks;
+        }
     }
 
     /// Notes the temporary tables that a finished statement has created or dropped.
-    fn update_temporary_tables(&mut self, decision: &MysqlDecision, has_failed: bool) {
-        if decision.session.creates.is_none() && decision.session.drops.is_empty() {
-            return;
-        }
-
-        let temporary_tables = &mut self.server.names.temporary_tables;
+    fn update_temporary_tables(&mut self, run: &Run) {
+        let effects = &run.decision.session;
+        let temporary_tables = &mut self.names.temporary_tables;
         // A DROP that fails can still have dropped some of its tables.
-        temporary_tables.retain(|table| !decision.session.drops.contains(table));
-        if !has_failed {
-            temporary_tables.extend(decision.session.creates.clone());
+        temporary_tables.retain(|table| !effects.drops.contains(table));
+        if run.error_code().is_none() {
+            temporary_tables.extend(effects.creates.clone());
         }
-        self.gate.note_names_changed();
     }
+}
+
+/// Counts a row of the reply, or refuses the statement if that row exceeds one of its limits.
+fn count_row(enforcer: &mut Enforcer<MysqlDecision, ()>, run: &mut Run, row_bytes: u64) {
+    let usage = &mut enforcer.usage;
+    let cutoff = usage.meter.as_mut().and_then(|meter| meter.on_row(row_bytes));
+    if let Some(cutoff) = cutoff {
+        run.refusal = Some(Box::new(cutoff.message(&run.decision)));
+    } else {
+        run.rows += 1;
+        usage.rows_seen += u64::from(usage.is_counting);
+    }
+}
+
+/// Passes a packet of the reply to the disclosure index, if the statement's results are indexed.
+/// Returns `None` if that fails.
+fn collect_disclosures(
+    enforcer: &mut Enforcer<MysqlDecision, ()>,
+    exchange: &mut Exchange,
+    part: ReplyPart,
+    payload: &[u8],
+    cx: &mut MysqlStep<'_>,
+) -> Option<()> {
+    let Some(reader) = &mut exchange.disclosures else { return Some(()) };
+    let statement_number = exchange.run.as_ref()?.number;
+    let plan = || Some(Arc::clone(&reader.plan));
+    let collector = enforcer.disclosure_collector(statement_number, plan, cx.journal, cx.now)?;
+    reader.read_packet(part, payload, collector)
+}
+
+/// Remembers the statement that the server has just prepared under the id `server_id`.
+fn store_prepared_statement(
+    statements: &mut HashMap<u32, PreparedStatement>,
+    server: &ServerSideState,
+    exchange: &Exchange,
+    server_id: u32,
+    parameter_count: u16,
+    cx: &mut MysqlStep<'_>,
+) {
+    let Some(request) = &exchange.request else { return };
+    let Some(decided) = &request.decided else { return };
+    let sent = Arc::clone(&decided.decision);
+
+    // During an execution, the edge has prepared an existing statement again. The client keeps
+    // its id, and the new statement replaces the old one on the server.
+    if let RequestForm::Execute(client_id, _) = &request.form {
+        if let Some(prepared) = statements.get_mut(client_id) {
+            close_on_server(prepared.server_id, cx);
+            prepared.server_id = server_id;
+            prepared.sent = sent;
+            prepared.parser_settings = server.settings.parser_settings();
+        }
+        return;
+    }
+
+    // The client knows a new statement by the server's id.
+    let names = &server.names;
+    let prepared = PreparedStatement {
+        text: Arc::clone(&request.text),
+        sent,
+        server_id,
+        scope: (names.database.clone(), names.is_latin1),
+        parser_settings: server.settings.parser_settings(),
+        decided: request.decided.clone(),
+        parameters: ParameterState::new(parameter_count),
+    };
+    statements.insert(server_id, prepared);
 }
 
 fn note_server_error(exchange: &mut Exchange, payload: &[u8]) {

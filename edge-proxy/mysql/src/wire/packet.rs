@@ -66,17 +66,21 @@ pub fn read_packet(
     }
     let Some(frames) = input.get(..consumed) else { return Ok(None) };
 
-    // The payload of a single frame is borrowed. Those of several frames are copied and joined.
+    let payload = join_frames(frames, payload_length);
+    Ok(Some(Packet { payload, consumed, next_sequence: sequence }))
+}
+
+/// Returns the payload of complete `frames`. That of a single frame is borrowed, and those of
+/// several frames are copied and joined.
+fn join_frames(frames: &[u8], payload_length: usize) -> Cow<'_, [u8]> {
     let mut frame_payloads = frames
         .chunks(FRAME_HEADER_BYTES + FRAME_BYTES_MAX)
         .filter_map(|frame| frame.get(FRAME_HEADER_BYTES..));
-    let payload = if payload_length < FRAME_BYTES_MAX {
+    if payload_length < FRAME_BYTES_MAX {
         Cow::Borrowed(frame_payloads.next().unwrap_or_default())
     } else {
         Cow::Owned(frame_payloads.collect::<Vec<_>>().concat())
-    };
-
-    Ok(Some(Packet { payload, consumed, next_sequence: sequence }))
+    }
 }
 
 /// Appends a packet, and advances `sequence` past its frames.

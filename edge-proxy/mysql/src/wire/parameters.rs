@@ -168,44 +168,82 @@ impl ParameterState {
         let mut numeric = Vec::with_capacity(count);
         for parameter_id in 0..self.count {
             let index = usize::from(parameter_id);
-            let type_code = *self.types.get(2 * index)?;
-            let type_flags = *self.types.get(2 * index + 1)?;
-            let encoding = ValueEncoding::of_type(type_code)?;
-            let is_binary_number =
-                matches!(encoding, ValueEncoding::Integer(_) | ValueEncoding::Float(_));
-            numeric.push(is_binary_number || DECIMAL_TYPES.contains(&type_code));
+            let parameter_type = ParameterType::at(&self.types, index)?;
+            numeric.push(parameter_type.is_numeric());
 
+            // A value that was sent ahead overrides the NULL bit.
+            let sent_ahead = long_data.get(&parameter_id).map(Vec::as_slice);
             let null_byte = null_bitmap.get_mut(index / 8)?;
             let null_bit = 1 << (index % 8);
-            let is_null = *null_byte & null_bit != 0 || encoding == ValueEncoding::Null;
-            let value = match long_data.get(&parameter_id) {
-                // A value that was sent ahead must be text, and it overrides the NULL bit.
-                Some(_) if encoding != ValueEncoding::Text => return None,
-                Some(data) => data.as_slice(),
-                None if is_null => {
-                    *null_byte |= null_bit;
-                    texts.push(None);
-                    continue;
-                }
-                // The servers read these types as strings in parameters, but as integers in rows.
-                None if matches!(type_code, MEDIUMINT_TYPE | YEAR_TYPE) => return None,
-                None => encoding.read(&mut fields)?,
-            };
+            let is_null =
+                *null_byte & null_bit != 0 || parameter_type.encoding == ValueEncoding::Null;
+            if is_null && sent_ahead.is_none() {
+                *null_byte |= null_bit;
+                texts.push(None);
+                continue;
+            }
+            *null_byte &= !null_bit;
 
             // The value is encoded again for the server, and converted to text for the edge.
-            *null_byte &= !null_bit;
-            if is_binary_number {
-                values.extend_from_slice(value);
-            } else {
-                put_counted(&mut values, value);
-            }
-            let is_unsigned = type_flags & UNSIGNED_FLAG != 0;
-            texts.push(encoding.to_text(value, is_unsigned));
+            let value = parameter_type.read_value(sent_ahead, &mut fields)?;
+            parameter_type.put_value(&mut values, value);
+            texts.push(parameter_type.encoding.to_text(value, parameter_type.is_unsigned));
         }
 
         // The server always gets the types, so that its packet depends on no earlier one (E1).
         let encoded = [&null_bitmap[..], &[TYPES_FOLLOW], &self.types, &values].concat();
         Some(BoundValues { encoded, texts, numeric })
+    }
+}
+
+/// The type that a client declares for one parameter.
+struct ParameterType {
+    code: u8,
+    encoding: ValueEncoding,
+    is_unsigned: bool,
+}
+
+impl ParameterType {
+    /// Reads the type of parameter `index` from `types`, which has two bytes for each parameter.
+    fn at(types: &[u8], index: usize) -> Option<Self> {
+        let code = *types.get(2 * index)?;
+        let flags = *types.get(2 * index + 1)?;
+        let encoding = ValueEncoding::of_type(code)?;
+        Some(Self { code, encoding, is_unsigned: flags & UNSIGNED_FLAG != 0 })
+    }
+
+    fn is_binary_number(&self) -> bool {
+        matches!(self.encoding, ValueEncoding::Integer(_) | ValueEncoding::Float(_))
+    }
+
+    fn is_numeric(&self) -> bool {
+        self.is_binary_number() || DECIMAL_TYPES.contains(&self.code)
+    }
+
+    /// Returns the value that was sent ahead, or else the next one in `fields`. Returns `None` if
+    /// the value is malformed or its type is not supported.
+    fn read_value<'v, 'f: 'v>(
+        &self,
+        sent_ahead: Option<&'v [u8]>,
+        fields: &mut FieldReader<'f>,
+    ) -> Option<&'v [u8]> {
+        match sent_ahead {
+            // A value that was sent ahead must be text.
+            Some(_) if self.encoding != ValueEncoding::Text => None,
+            Some(data) => Some(data),
+            // The servers read these types as strings in parameters, but as integers in rows.
+            None if matches!(self.code, MEDIUMINT_TYPE | YEAR_TYPE) => None,
+            None => self.encoding.read(fields),
+        }
+    }
+
+    /// Appends `value` to the values of an execute packet.
+    fn put_value(&self, values: &mut Vec<u8>, value: &[u8]) {
+        if self.is_binary_number() {
+            values.extend_from_slice(value);
+        } else {
+            put_counted(values, value);
+        }
     }
 }
 

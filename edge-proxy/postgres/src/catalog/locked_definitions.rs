@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 use serde::Deserialize;
 use writ_model::Relation;
 use writ_model::catalog::Catalog;
-use writ_model::implicit_code::{DefinitionVersions, ImplicitCode};
+use writ_model::implicit_code::{DefinitionVersions, FunctionBody, ImplicitCode};
 
 use super::{CATALOG_QUERY, CatalogError, json_error};
 
@@ -102,18 +102,28 @@ pub(super) fn fill_omitted_definitions(
     implicit_code: Option<&mut ImplicitCode>,
     before: Option<&Catalog>,
 ) -> DefinitionOids {
-    let mut omitted = DefinitionOids::default();
     let mut no_code = ImplicitCode::default();
     let ImplicitCode { functions, versions, .. } = implicit_code.unwrap_or(&mut no_code);
+    DefinitionOids {
+        views: fill_omitted_views(relations, versions, before),
+        functions: fill_omitted_functions(functions, versions, before),
+    }
+}
 
-    // A view has one definition, which is its query.
+/// Fills in the omitted queries of views, and returns the OIDs of those views.
+fn fill_omitted_views(
+    relations: &mut [Relation],
+    versions: &DefinitionVersions,
+    before: Option<&Catalog>,
+) -> BTreeSet<u32> {
+    let mut omitted = BTreeSet::new();
     for relation in relations {
         if relation.definition.as_deref() != Some(OMITTED_DEFINITION) {
             continue;
         }
-
         let oid = relation.oid;
-        omitted.views.insert(oid);
+        omitted.insert(oid);
+
         let old_catalog =
             previous_catalog_if_same_version(before, versions, |versions| versions.views.get(&oid));
         let old_view = old_catalog.and_then(|catalog| catalog.relation_by_oid(oid));
@@ -121,8 +131,17 @@ pub(super) fn fill_omitted_definitions(
         let placeholder = || opaque_placeholder(versions.views.get(&oid));
         relation.definition = Some(old_definition.unwrap_or_else(placeholder));
     }
+    omitted
+}
 
-    // A function has two, which share a version: its body and its argument defaults.
+/// Fills in the omitted bodies and argument defaults of functions, and returns the OIDs of those
+/// functions. Each is copied from `before` if its version is unchanged, or else gets a placeholder.
+fn fill_omitted_functions(
+    functions: &mut [FunctionBody],
+    versions: &DefinitionVersions,
+    before: Option<&Catalog>,
+) -> BTreeSet<u32> {
+    let mut omitted = BTreeSet::new();
     for function in functions {
         // An unparsed body is its author's source, which may happen to equal the placeholder.
         let lacks_body = function.parsed && function.body.as_deref() == Some(OMITTED_DEFINITION);
@@ -130,9 +149,10 @@ pub(super) fn fill_omitted_definitions(
         if !lacks_body && !lacks_defaults {
             continue;
         }
-
         let oid = function.oid;
-        omitted.functions.insert(oid);
+        omitted.insert(oid);
+
+        // The body and the defaults share one version.
         let old_catalog = previous_catalog_if_same_version(before, versions, |versions| {
             versions.printed.get(&oid)
         });
@@ -148,7 +168,6 @@ pub(super) fn fill_omitted_definitions(
             function.defaults = Some(old_defaults.unwrap_or_else(placeholder));
         }
     }
-
     omitted
 }
 

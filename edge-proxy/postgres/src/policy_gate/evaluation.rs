@@ -55,23 +55,37 @@ impl StatementEvaluator {
             policy
         });
 
-        // The cached decision on other SQL with the same facts is reused if the outcomes agree.
-        // Row estimates and hints rule this out, because they can differ for the same facts.
+        // Row estimates and hints can differ for the same facts, so they rule out any reuse.
         let may_share = row_estimate.is_none()
             && !self.inputs.state().policies.needs_row_estimates()
             && request.names.hints == StatementHints::default();
         if may_share
             && let Some(cached) = &source.cached
-            && matches_cached_decision(cached, &outcome, masks)
+            && let Some(decision) = self.reuse_decision(cached, sql, &outcome, masks)
         {
-            let qualified = outcome.qualified.clone().map(sql_bytes);
-            if let Some(decision) = cached.reuse_for_sql(sql, qualified) {
-                self.scope.index_sql_with_same_facts(&decision, cached);
-                return decision;
-            }
+            return decision;
         }
 
         self.build_decision(text, Some(&analysis), outcome, source.inputs, &request, row_estimate)
+    }
+
+    /// Copies `cached`, the decision on other SQL with the same facts, for `sql`. Returns `None` if
+    /// `outcome` would give a decision that differs in more than its text.
+    #[inline]
+    fn reuse_decision(
+        &self,
+        cached: &Arc<PostgresDecision>,
+        sql: &str,
+        outcome: &DecisionOutcome,
+        masks: &ColumnMasks,
+    ) -> Option<PostgresDecision> {
+        if !matches_cached_decision(cached, outcome, masks) {
+            return None;
+        }
+        let qualified = outcome.qualified.clone().map(sql_bytes);
+        let decision = cached.reuse_for_sql(sql, qualified)?;
+        self.scope.index_sql_with_same_facts(&decision, cached);
+        Some(decision)
     }
 
     /// Decides a call that the edge answers itself, or returns `None` if `text` is no such call.

@@ -179,26 +179,12 @@ impl PolicyGate {
 
         let decision = Arc::new(self.evaluator.decide(text, None, now));
 
-        // Some decisions are never cached. A rename depends on what the name recently referred to,
-        // and stopping a session depends on whether it exists. A copy of the catalog is too large
-        // to keep, and a session's label must not reach other sessions.
-        let is_rename = !decision.facts.ddl.moves.is_empty();
-        if is_rename
-            || decision.stop_request.is_some()
-            || text == CATALOG_SNAPSHOT_QUERY.as_bytes()
-            || self.evaluator.embeds_session_label(&decision.facts)
-        {
+        if self.evaluator.is_uncacheable(text, &decision) {
             return decision;
         }
-        self.evaluator.scope.cache_decision(&decision);
 
-        // Opaque reasons quote the SQL, and an estimate applies to one SQL string, so neither is
-        // cached by shape. Whether a lock timeout is lowered depends on its value.
-        let holds_for_other_literals = has_shape
-            && !decision.facts.settings.contains(writ_postgres::LOCK_TIMEOUT)
-            && decision.facts.opaque.is_empty()
-            && !self.evaluator.inputs.state().policies.needs_row_estimates();
-        if holds_for_other_literals {
+        self.evaluator.scope.cache_decision(&decision);
+        if has_shape && self.evaluator.holds_for_other_literals(&decision) {
             self.evaluator.scope.cache_by_shape(&self.shape, &decision, || {
                 self.evaluator.build_shape_cache_template(&decision, now)
             });
@@ -218,6 +204,29 @@ impl StatementEvaluator {
             login: self.login,
             period: self.inputs.period(),
         }
+    }
+
+    /// Returns true if the decision on `text` must never be cached.
+    #[inline]
+    fn is_uncacheable(&self, text: &[u8], decision: &PostgresDecision) -> bool {
+        // A rename depends on what the name recently referred to, and stopping a session depends on
+        // whether it exists. A copy of the catalog is too large to keep, and a session's label must
+        // not reach other sessions.
+        let is_rename = !decision.facts.ddl.moves.is_empty();
+        is_rename
+            || decision.stop_request.is_some()
+            || text == CATALOG_SNAPSHOT_QUERY.as_bytes()
+            || self.embeds_session_label(&decision.facts)
+    }
+
+    /// Returns true if a decision may be cached for SQL that differs only in its literals.
+    #[inline]
+    fn holds_for_other_literals(&self, decision: &PostgresDecision) -> bool {
+        // Whether a lock timeout is lowered depends on its value. Opaque reasons quote the SQL, and
+        // an estimate applies to one SQL string.
+        !decision.facts.settings.contains(writ_postgres::LOCK_TIMEOUT)
+            && decision.facts.opaque.is_empty()
+            && !self.inputs.state().policies.needs_row_estimates()
     }
 
     /// Returns the catalog that this session's names are resolved in.

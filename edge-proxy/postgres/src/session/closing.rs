@@ -156,7 +156,12 @@ impl ReplyTracker {
             return false;
         }
 
-        // Follow the pending messages in order, looking for a commit that comes after a change.
+        self.has_pending_commit_after_change()
+    }
+
+    /// Returns true if the pending messages, taken in order, reach a commit after a change.
+    #[inline]
+    fn has_pending_commit_after_change(&self) -> bool {
         let SeriesProgress { mut has_written, has_ended_transaction } = self.series;
         let was_in_transaction = self.transaction != TransactionStatus::Idle;
         let mut is_autocommit = !was_in_transaction || has_ended_transaction;

@@ -82,29 +82,7 @@ impl ApprovalClient {
         served: &Arc<dyn ServedDatabase>,
         databases: &Arc<DatabaseRegistry>,
     ) -> Result<Arc<FollowedDeployment>, String> {
-        // An earlier process may have saved the baseline and the used columns to disk.
-        let mut saved_baseline = None;
-        let load_or_create = || {
-            let saved = load_deployment(self.deployments.state_path(&deployment.id));
-            let used_columns = match saved {
-                Some((_, snapshot, used_columns)) => {
-                    saved_baseline = Some(snapshot);
-                    used_columns
-                }
-                None => Default::default(),
-            };
-            Arc::new(FollowedDeployment {
-                database: Arc::clone(served),
-                baseline_read: OnceCell::new(),
-                connections: DeploymentConnections::default(),
-                used_columns: Arc::new(used_columns),
-            })
-        };
-        let followed = {
-            let mut running = self.deployments.running.lock();
-            let entry = running.entry(deployment.id.clone()).or_insert_with(load_or_create);
-            Arc::clone(entry)
-        };
+        let (followed, saved_baseline) = self.find_or_register_deployment(&deployment.id, served);
 
         // This succeeds only once for a deployment. Concurrent sessions wait for it.
         let read_baseline = || async {
@@ -129,6 +107,33 @@ impl ApprovalClient {
 
         followed.baseline_read.get_or_try_init(read_baseline).await?;
         Ok(followed)
+    }
+
+    /// Returns the shared state of a deployment, and creates it if there is none yet. A new state
+    /// comes with the baseline that an earlier process has saved to disk, if there is one.
+    fn find_or_register_deployment(
+        &self,
+        id: &DelegationId,
+        served: &Arc<dyn ServedDatabase>,
+    ) -> (Arc<FollowedDeployment>, Option<DatabaseSnapshot>) {
+        let mut running = self.deployments.running.lock();
+        if let Some(followed) = running.get(id) {
+            return (Arc::clone(followed), None);
+        }
+
+        let (saved_baseline, used_columns) = match load_deployment(self.deployments.state_path(id))
+        {
+            Some((_, baseline, used_columns)) => (Some(baseline), used_columns),
+            None => (None, UsedColumns::default()),
+        };
+        let followed = Arc::new(FollowedDeployment {
+            database: Arc::clone(served),
+            baseline_read: OnceCell::new(),
+            connections: DeploymentConnections::default(),
+            used_columns: Arc::new(used_columns),
+        });
+        running.insert(id.clone(), Arc::clone(&followed));
+        (followed, saved_baseline)
     }
 
     /// Follows the deployments that an earlier process has not reported, each once its database is served.
@@ -181,28 +186,8 @@ impl ApprovalClient {
         databases: Arc<DatabaseRegistry>,
     ) {
         let id = deployment.id.as_str();
-
-        // Until the deployment expires or is revoked, save newly used columns in case of a restart.
-        let mut saved_use_count = 0;
-        let mut is_running = true;
-        while is_running {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let has_expired = (self.clock)() >= deployment.expires_at;
-            is_running =
-                !has_expired && !databases.config().is_some_and(|config| config.is_revoked(id));
-
-            let use_count = followed.used_columns.use_count();
-            if use_count > saved_use_count {
-                let saved = self
-                    .deployments
-                    .save_deployment(&deployment, &before, &followed.used_columns)
-                    .await;
-                if saved.is_ok() {
-                    saved_use_count = use_count;
-                }
-            }
-        }
-
+        self.wait_for_deployment_end(&deployment, &before, &followed.used_columns, &databases)
+            .await;
         self.deployments.running.lock().remove(&deployment.id);
 
         // The report reads the database again, which may take several attempts.
@@ -224,6 +209,34 @@ impl ApprovalClient {
                 }
             }
             backoff.wait().await;
+        }
+    }
+
+    /// Waits until a deployment expires or is revoked. Meanwhile, saves the columns that it has
+    /// newly used, in case this process restarts.
+    async fn wait_for_deployment_end(
+        &self,
+        deployment: &Delegation,
+        before: &DatabaseSnapshot,
+        used_columns: &UsedColumns,
+        databases: &DatabaseRegistry,
+    ) {
+        let id = deployment.id.as_str();
+        let mut saved_use_count = 0;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let has_ended = (self.clock)() >= deployment.expires_at
+                || databases.config().is_some_and(|config| config.is_revoked(id));
+
+            let use_count = used_columns.use_count();
+            if use_count > saved_use_count
+                && self.deployments.save_deployment(deployment, before, used_columns).await.is_ok()
+            {
+                saved_use_count = use_count;
+            }
+            if has_ended {
+                return;
+            }
         }
     }
 

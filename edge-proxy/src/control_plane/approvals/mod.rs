@@ -258,62 +258,41 @@ impl ApprovalClient {
         mut instructions: watch::Receiver<WatchInstruction>,
         notifier: &ApprovalNotifier,
     ) -> Result<(), String> {
-        let key = request.idempotency_key.clone();
         let runs_later = request.runs_later();
         let mut deployment_blocks =
             Box::pin(self.wait_until_deployment_blocks(request.delegation.clone()));
-
-        // A request may be granted at once. Otherwise the session learns that it is pending.
-        let ticket = self.submit(request).await?;
-        let id = parse_approval_id(&ticket.id)?;
-        let expires = self.time_until(ticket.expires_at_micros);
-        let granted = ticket.is_granted;
-        if granted {
-            notifier.notify(ApprovalUpdate::Covered(id.clone()));
-        } else {
-            let details = runs_later.then_some(ticket);
-            notifier.announce(id.clone(), expires, details);
-        }
+        let (mut followed, expires) = self.submit_and_announce(request, notifier).await?;
 
         let deadline = tokio::time::sleep(Duration::from_millis(expires.0) + DEADLINE_GRACE);
         let hold_timeout = tokio::time::sleep(BLOCKING_HOLD_TIME_MAX);
         tokio::pin!(deadline, hold_timeout);
         let mut must_report_delay = runs_later;
-        let mut followed = WatchedApproval { id, key, granted, states: None };
         loop {
             tokio::select! {
                 // The session has given up, or its statement has finished.
                 instruction = wait_for_stop_instruction(&mut instructions) => {
-                    if let WatchInstruction::GiveUp(reason) = instruction {
-                        self.withdraw_from_watched_request(&followed, reason).await;
-                    }
-                    if followed.granted {
-                        self.report_grant_use_finished(&followed).await;
-                    }
+                    self.stop_watching_request(&followed, instruction).await;
                     return Ok(());
                 }
                 // The control plane has sent a new state, or does not know the request.
-                state = self.receive_next_approval_state(&mut followed) => {
-                    let Some(state) = state else {
-                        if runs_later && !followed.granted {
-                            // An earlier session has made the same request.
-                            notifier.notify(ApprovalUpdate::NotAtOnce);
+                state = self.receive_next_approval_state(&mut followed) => match state {
+                    Some(state) => {
+                        if let Some(extended) = self.extended_deadline(&state) {
+                            deadline.as_mut().reset(extended);
+                        }
+                        let has_ended = self.forward_status_to_session(&mut followed, &state, notifier)?;
+                        if has_ended {
+                            self.finish_ended_request(&followed, &mut instructions).await;
                             return Ok(());
                         }
-                        return handle_approval_not_found(&followed);
-                    };
-                    let has_progress = state.confirmed_at_micros != 0 || !state.votes.is_empty();
-                    if has_progress {
-                        // A confirmation or a completed step gives the next approvers more time.
-                        let left = Duration::from_millis(self.time_until(state.expires_at_micros).0);
-                        deadline.as_mut().reset(tokio::time::Instant::now() + left + DEADLINE_GRACE);
                     }
-                    let has_ended = self.forward_status_to_session(&mut followed, &state, notifier)?;
-                    if has_ended {
-                        self.finish_ended_request(&followed, &mut instructions).await;
+                    // An earlier session has made the same request.
+                    None if runs_later && !followed.granted => {
+                        notifier.notify(ApprovalUpdate::NotAtOnce);
                         return Ok(());
                     }
-                }
+                    None => return handle_approval_not_found(&followed),
+                },
                 // A request for later use is reported as delayed if it is not granted soon.
                 () = &mut hold_timeout, if must_report_delay && !followed.granted => {
                     must_report_delay = false;
@@ -332,6 +311,54 @@ impl ApprovalClient {
                 }
             }
         }
+    }
+
+    /// Submits a request, and tells the session whether it is granted at once or pending. Returns
+    /// the request to watch, and the time until it expires.
+    async fn submit_and_announce(
+        &self,
+        request: v1::ApprovalRequest,
+        notifier: &ApprovalNotifier,
+    ) -> Result<(WatchedApproval, DurationMs), String> {
+        let key = request.idempotency_key.clone();
+        let runs_later = request.runs_later();
+
+        let ticket = self.submit(request).await?;
+        let id = parse_approval_id(&ticket.id)?;
+        let expires = self.time_until(ticket.expires_at_micros);
+        let granted = ticket.is_granted;
+        if granted {
+            notifier.notify(ApprovalUpdate::Covered(id.clone()));
+        } else {
+            let details = runs_later.then_some(ticket);
+            notifier.announce(id.clone(), expires, details);
+        }
+        Ok((WatchedApproval { id, key, granted, states: None }, expires))
+    }
+
+    /// Tells the control plane that the session no longer needs its request or its grant.
+    async fn stop_watching_request(
+        &self,
+        followed: &WatchedApproval,
+        instruction: WatchInstruction,
+    ) {
+        if let WatchInstruction::GiveUp(reason) = instruction {
+            self.withdraw_from_watched_request(followed, reason).await;
+        }
+        if followed.granted {
+            self.report_grant_use_finished(followed).await;
+        }
+    }
+
+    /// Returns the new deadline of a request that has a confirmation or a vote. Such progress can
+    /// give the next approvers more time.
+    fn extended_deadline(&self, state: &v1::Approval) -> Option<tokio::time::Instant> {
+        let has_progress = state.confirmed_at_micros != 0 || !state.votes.is_empty();
+        if !has_progress {
+            return None;
+        }
+        let time_left = Duration::from_millis(self.time_until(state.expires_at_micros).0);
+        Some(tokio::time::Instant::now() + time_left + DEADLINE_GRACE)
     }
 
     /// Reports a revoked grant as finished, but only after the session has ended its statement (C4).

@@ -27,7 +27,7 @@ const GROWN_TABLES_PER_ROUND_MAX: usize = 8;
 /// How many empty tables are sampled again in one round, in case the statistics missed their first rows.
 const EMPTY_TABLES_PER_ROUND_MAX: usize = 200;
 
-/// The outcome of sampling a table. Only `TableRowStats` provides values; otherwise just the column names
+/// The outcome of sampling a table. Only `Rows` provides values; otherwise just the column names
 /// and types are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SampleOutcome {
@@ -128,21 +128,12 @@ impl TableFindings {
 
     /// Merges this result with an earlier one for the same table.
     fn merge_earlier_findings(mut self, before: &Self) -> Self {
-        // If the table could not be read this time, the earlier findings stay. An earlier empty
-        // sample says nothing about rows that cannot be read now. The exception is a locked table,
-        // to which only the lock holder can write.
+        // An earlier empty sample says nothing about rows that cannot be read now. The exception is
+        // a locked table, to which only the lock holder can write.
         let is_earlier_sample_usable =
             before.outcome != SampleOutcome::Empty || self.outcome == SampleOutcome::Locked;
         if self.outcome.needs_retry() && is_earlier_sample_usable {
-            for (finding, column) in self.findings.iter_mut().zip(&self.columns) {
-                if let Some(earlier) = before.finding_for(column) {
-                    *finding = with_column_name_of(finding, earlier);
-                }
-            }
-            if self.columns == before.columns {
-                self.outcome = before.outcome;
-            }
-            self.schedule = before.schedule.back_off_after_failure();
+            self.fall_back_to_earlier_findings(before);
             return self;
         }
 
@@ -151,8 +142,31 @@ impl TableFindings {
             return self;
         }
 
-        // Earlier tags may be kept, so that a writer cannot hide sensitive values among harmless
-        // rows.
+        self.keep_earlier_tags(before);
+
+        // A table whose findings do not change is sampled less often.
+        if self.findings == before.findings {
+            self.schedule = self.schedule.with_longer_backoff_than(&before.schedule);
+        }
+        self
+    }
+
+    /// Restores the earlier findings of a table that could not be read this time.
+    fn fall_back_to_earlier_findings(&mut self, before: &Self) {
+        for (finding, column) in self.findings.iter_mut().zip(&self.columns) {
+            if let Some(earlier) = before.finding_for(column) {
+                *finding = with_column_name_of(finding, earlier);
+            }
+        }
+        if self.columns == before.columns {
+            self.outcome = before.outcome;
+        }
+        self.schedule = before.schedule.back_off_after_failure();
+    }
+
+    /// Keeps the earlier tags that still apply, so that a writer cannot hide sensitive values among
+    /// harmless rows.
+    fn keep_earlier_tags(&mut self, before: &Self) {
         let was_conclusive = before.schedule.row_count_at_sample() >= CONCLUSIVE_SAMPLE_ROWS_MIN;
         for (column, finding) in self.columns.iter().zip(&mut self.findings) {
             let Some(earlier) = before.finding_for(column) else { continue };
@@ -162,12 +176,6 @@ impl TableFindings {
                 *finding = with_added_tags_of(finding, earlier);
             }
         }
-
-        // A table whose findings do not change is sampled less often.
-        if self.findings == before.findings {
-            self.schedule = self.schedule.with_longer_backoff_than(&before.schedule);
-        }
-        self
     }
 }
 
@@ -520,22 +528,7 @@ async fn classify_sample(
         empty_columns::empty_column_indexes(relation, rows).iter().any(is_unmasked);
 
     if outcome.needs_retry() {
-        // Names alone may say that a column is sensitive, not that it is harmless.
-        for (column, finding) in relation.columns.iter().zip(&mut findings) {
-            if finding.tag.is_some() {
-                continue;
-            }
-
-            let assume_personal_data = true;
-            *finding = classify_unsampled_column(relation, column, assume_personal_data);
-            // Keys and flags stay readable, so that the table can still be joined and counted.
-            if outcome != SampleOutcome::Locked && is_key_or_flag(column) {
-                finding.tag = None;
-            }
-            if let Some(reason) = unsampled_reason(relation, outcome) {
-                finding.reason = reason.to_owned();
-            }
-        }
+        assume_untagged_columns_are_sensitive(relation, outcome, &mut findings);
     }
 
     Ok(TableFindings {
@@ -546,6 +539,30 @@ async fn classify_sample(
         schedule,
         findings,
     })
+}
+
+/// Classifies the untagged columns of a table that could not be sampled. Names alone may say that a
+/// column is sensitive, but not that it is harmless.
+fn assume_untagged_columns_are_sensitive(
+    relation: &Relation,
+    outcome: SampleOutcome,
+    findings: &mut [ColumnClassification],
+) {
+    for (column, finding) in relation.columns.iter().zip(findings) {
+        if finding.tag.is_some() {
+            continue;
+        }
+
+        let assume_personal_data = true;
+        *finding = classify_unsampled_column(relation, column, assume_personal_data);
+        // Keys and flags stay readable, so that the table can still be joined and counted.
+        if outcome != SampleOutcome::Locked && is_key_or_flag(column) {
+            finding.tag = None;
+        }
+        if let Some(reason) = unsampled_reason(relation, outcome) {
+            finding.reason = reason.to_owned();
+        }
+    }
 }
 
 /// Returns whether a column stays readable without a sample, so that its table can still be joined and counted.

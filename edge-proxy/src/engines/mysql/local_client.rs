@@ -57,29 +57,20 @@ impl MysqlClient {
         sql: &str,
         sink: &mut dyn ResultSink,
     ) -> io::Result<Result<String, StatementError>> {
-        // Each command starts a new sequence of packets.
-        self.packets.sequence = 0;
-        let query = [&[command::QUERY], sql.as_bytes()].concat();
-        self.packets.write(&query).await?;
+        self.send_query(sql).await?;
 
         let mut reader = ReplyReader::Result;
         let mut columns = Vec::new();
         let mut row_count = 0;
         let mut edge_error = None;
         while reader != ReplyReader::Done {
-            // The session reports an error before it sends the packet.
+            // The edge's session reports its own errors and notices on a separate channel. That is
+            // read first, because an error is reported before its packet is sent.
             let payload = tokio::select! {
                 biased;
                 Some(report) = self.reports.recv() => {
                     match report.severity {
-                        // A notice may say that the statement is held for approval.
-                        "NOTICE" => {
-                            if let Some(decision) = &report.decision
-                                && let Some(request) = &decision.request
-                            {
-                                sink.note_hold(request.as_str());
-                            }
-                        }
+                        "NOTICE" => Self::note_announced_hold(&report, sink),
                         "FATAL" => return Ok(Err(report.into())),
                         _ => edge_error = Some(report),
                     }
@@ -88,15 +79,13 @@ impl MysqlClient {
                 payload = self.packets.read() => payload?,
             };
 
-            let part = reader.advance(&payload).ok_or(io::ErrorKind::InvalidData)?;
-            match part {
+            match reader.advance(&payload).ok_or(io::ErrorKind::InvalidData)? {
                 ReplyPart::ColumnCount => {
                     columns = Vec::new();
                     row_count = 0;
                 }
                 ReplyPart::Column => {
-                    let column = parse_column(&payload).ok_or(io::ErrorKind::InvalidData)?;
-                    columns.push(column);
+                    columns.push(parse_column(&payload).ok_or(io::ErrorKind::InvalidData)?);
                 }
                 ReplyPart::Metadata => sink.set_columns(columns.clone()),
                 ReplyPart::Row => {
@@ -104,15 +93,7 @@ impl MysqlClient {
                     sink.add_row(&parse_row(&payload, columns.len()));
                 }
                 ReplyPart::End { changed_rows, .. } => row_count += changed_rows,
-                ReplyPart::Error => {
-                    // The edge's own report takes precedence over the error in the packet.
-                    let edge_error = edge_error.or_else(|| self.reports.try_recv().ok());
-                    let error = match edge_error {
-                        Some(report) => report.into(),
-                        None => server_error(&payload),
-                    };
-                    return Ok(Err(error));
-                }
+                ReplyPart::Error => return Ok(Err(self.statement_error(edge_error, &payload))),
                 ReplyPart::Prepared { .. } => return Err(io::ErrorKind::InvalidData.into()),
             }
         }
@@ -120,6 +101,35 @@ impl MysqlClient {
         let keyword = first_keyword(sql);
         let verb = if keyword.is_empty() { "OK" } else { &keyword };
         Ok(Ok(format!("{verb} {row_count}")))
+    }
+
+    /// Sends a query command, which starts a new sequence of packets.
+    async fn send_query(&mut self, sql: &str) -> io::Result<()> {
+        self.packets.sequence = 0;
+        let query = [&[command::QUERY], sql.as_bytes()].concat();
+        self.packets.write(&query).await
+    }
+
+    /// Tells `sink` if `notice` says that the statement is held for approval.
+    fn note_announced_hold(notice: &DiagnosticMessage, sink: &mut dyn ResultSink) {
+        if let Some(decision) = &notice.decision
+            && let Some(request) = &decision.request
+        {
+            sink.note_hold(request.as_str());
+        }
+    }
+
+    /// Returns the error of a failed statement. The edge's own report takes precedence over the
+    /// error packet.
+    fn statement_error(
+        &mut self,
+        edge_error: Option<DiagnosticMessage>,
+        error_packet: &[u8],
+    ) -> StatementError {
+        match edge_error.or_else(|| self.reports.try_recv().ok()) {
+            Some(report) => report.into(),
+            None => server_error(error_packet),
+        }
     }
 }
 

@@ -143,18 +143,26 @@ impl AwsIdentity {
         // An ARN has the form `arn:partition:service:region:...`, so it names the region.
         let arn_region = id.split(':').nth(3);
         let region = resolve_region(arn_region).map_err(StoreError::Refused)?;
-        let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
-        let endpoint = non_empty_env("AWS_ENDPOINT_URL_SECRETS_MANAGER")
-            .or_else(|| non_empty_env("AWS_ENDPOINT_URL"))
-            .unwrap_or_else(|| format!("https://secretsmanager.{region}.{domain}"));
-        let url: reqwest::Url = endpoint
-            .parse()
-            .map_err(|why| StoreError::Refused(format!("has an invalid endpoint URL ({why})")))?;
 
-        // Sign the request with AWS Signature Version 4.
+        let body = json!({ "SecretId": id, "VersionStage": stage }).to_string();
+        let request = self.build_get_secret_request(&region, body).await?;
+        let (status, answer) = store::fetch_json(request).await?;
+
+        let secret = if status.is_success() { answer["SecretString"].as_str() } else { None };
+        let text = secret.ok_or_else(|| store::provider_error(status, &answer["__type"]))?;
+        Ok((Self::parse_secret_string(text)?, SecretLifetime::Unlimited))
+    }
+
+    /// Builds a GetSecretValue request, and signs it with AWS Signature Version 4.
+    async fn build_get_secret_request(
+        &self,
+        region: &str,
+        body: String,
+    ) -> Result<reqwest::RequestBuilder, StoreError> {
+        let url = Self::secrets_manager_url(region)?;
         let keys = self.load_access_keys().await.map_err(StoreError::Unavailable)?;
-        let signer =
-            RequestSigner::new(&keys, &region, "secretsmanager", OffsetDateTime::now_utc());
+        let signer = RequestSigner::new(&keys, region, "secretsmanager", OffsetDateTime::now_utc());
+
         let mut headers = BTreeMap::from([
             ("content-type", "application/x-amz-json-1.1"),
             ("host", url.authority()),
@@ -164,7 +172,7 @@ impl AwsIdentity {
         if let Some(token) = keys.token.as_deref() {
             headers.insert("x-amz-security-token", token);
         }
-        let body = json!({ "SecretId": id, "VersionStage": stage }).to_string();
+
         let query = "";
         let (signed_headers, signature) = signer.sign("POST", query, &headers, &body);
         let authorization = format!(
@@ -172,22 +180,31 @@ impl AwsIdentity {
             signer.key_id_with_scope()
         );
 
-        // Send it with the headers that were signed.
+        // The request must have the headers that were signed.
         let client = store::build_http_client(url.as_str())?;
         let mut request =
             client.post(url.clone()).header("authorization", authorization).body(body);
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        let (status, answer) = store::fetch_json(request).await?;
+        Ok(request)
+    }
 
-        let secret = if status.is_success() { answer["SecretString"].as_str() } else { None };
-        let text = secret.ok_or_else(|| store::provider_error(status, &answer["__type"]))?;
+    /// Returns the URL of Secrets Manager in `region`, unless the environment names another.
+    fn secrets_manager_url(region: &str) -> Result<reqwest::Url, StoreError> {
+        let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+        let endpoint = non_empty_env("AWS_ENDPOINT_URL_SECRETS_MANAGER")
+            .or_else(|| non_empty_env("AWS_ENDPOINT_URL"))
+            .unwrap_or_else(|| format!("https://secretsmanager.{region}.{domain}"));
+        reqwest::Url::parse(&endpoint)
+            .map_err(|why| StoreError::Refused(format!("has an invalid endpoint URL ({why})")))
+    }
 
-        // The secret is either the password itself, or a JSON object with a `password` field.
+    /// Parses a secret, which is the password itself or a JSON object with a `password` field.
+    fn parse_secret_string(text: &str) -> Result<StoredLogin, StoreError> {
         let is_bare_password = !text.is_empty() && !text.trim_start().starts_with('{');
         if is_bare_password {
-            return Ok((StoredLogin::new(None, text), SecretLifetime::Unlimited));
+            return Ok(StoredLogin::new(None, text));
         }
 
         let fields: Value = serde_json::from_str(text).unwrap_or_default();
@@ -195,6 +212,6 @@ impl AwsIdentity {
             .as_str()
             .filter(|password| !password.is_empty())
             .ok_or_else(|| StoreError::Unavailable("has no `password` field".to_owned()))?;
-        Ok((StoredLogin::new(fields["username"].as_str(), password), SecretLifetime::Unlimited))
+        Ok(StoredLogin::new(fields["username"].as_str(), password))
     }
 }

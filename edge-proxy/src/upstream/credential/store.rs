@@ -99,27 +99,34 @@ impl SecretCache {
             }
         }
 
-        // Ask the store. An answer is cached at most until the secret's next rotation.
-        let answer = match tokio::time::timeout(RESPONSE_WAIT_MAX, read).await {
-            Ok(answer) => answer,
-            Err(_) => {
-                Err(StoreError::Unavailable(format!("did not answer within {RESPONSE_WAIT_MAX:?}")))
-            }
-        };
+        let answer = tokio::time::timeout(RESPONSE_WAIT_MAX, read).await.unwrap_or_else(|_| {
+            Err(StoreError::Unavailable(format!("did not answer within {RESPONSE_WAIT_MAX:?}")))
+        });
+        let entry = Self::entry_for_answer(name, answer, asked_at, slot.take());
+        slot.insert(entry).login.clone()
+    }
+
+    /// Returns the cache entry that replaces `previous` after the store has given `answer`.
+    fn entry_for_answer(
+        name: &str,
+        answer: StoreAnswer,
+        asked_at: Instant,
+        previous: Option<CacheEntry>,
+    ) -> CacheEntry {
+        // An answer is cached at most until the secret's next rotation.
         let ttl = match answer {
             Ok((_, SecretLifetime::Rotates(after))) => after.min(SECRET_CACHE_TTL),
             _ => SECRET_CACHE_TTL,
         };
 
-        // The cached copy survives an outage of the store, but not a refusal.
-        let usable_entry = slot.take().filter(CacheEntry::is_usable);
-        let (login, expires_at) = match (answer, usable_entry) {
+        let (login, expires_at) = match (answer, previous.filter(CacheEntry::is_usable)) {
             (Ok((login, SecretLifetime::Expires(after))), _) => {
                 (Ok(login), asked_at.checked_add(after))
             }
             (Ok((login, SecretLifetime::Unlimited | SecretLifetime::Rotates(_))), _) => {
                 (Ok(login), None)
             }
+            // The cached copy survives an outage of the store, but not a refusal.
             (Err(StoreError::Unavailable(reason)), Some(cached)) => {
                 tracing::warn!(
                     secret = name,
@@ -132,9 +139,7 @@ impl SecretCache {
                 (Err(reason), None)
             }
         };
-
-        let entry = slot.insert(CacheEntry { login, answered_at: Instant::now(), ttl, expires_at });
-        entry.login.clone()
+        CacheEntry { login, answered_at: Instant::now(), ttl, expires_at }
     }
 }
 

@@ -113,26 +113,7 @@ impl ExpectClientFirst {
         let (header, bare_message) = split_gs2_header(text)?;
         check_channel_binding_flag(header, is_plus, &channel_binding)?;
 
-        // The attributes are `n=<user>,r=<nonce>`, followed by optional extensions. A leading `m=`
-        // is a mandatory extension.
-        let mut attributes = bare_message.split(',');
-        let first_attribute = attributes.next().unwrap_or_default();
-        if first_attribute.starts_with("m=") {
-            let reason = "client requires an unsupported SCRAM extension";
-            return Err(fatal_error(sqlstate::NOT_SUPPORTED, reason, ""));
-        }
-        if !first_attribute.starts_with("n=") {
-            return Err(malformed_error("Attribute expected, but another one was found."));
-        }
-
-        let nonce_attribute = attributes.next().unwrap_or_default();
-        let client_nonce = match nonce_attribute.strip_prefix("r=") {
-            Some(nonce) if is_printable_nonce(nonce) => nonce,
-            _ => return Err(malformed_error("The nonce is missing or not printable.")),
-        };
-        if !attributes.all(is_extension_attribute) {
-            return Err(malformed_error("Malformed attribute after the nonce."));
-        }
+        let client_nonce = parse_client_nonce(bare_message)?;
 
         let nonce = format!("{client_nonce}{server_nonce}");
         let encoded_salt = STANDARD.encode(salt);
@@ -299,4 +280,29 @@ fn malformed_error(detail: &'static str) -> DiagnosticMessage {
 
 fn fatal_error(code: SqlState, message: impl Into<String>, detail: &str) -> DiagnosticMessage {
     DiagnosticMessage { detail: detail.to_owned(), ..DiagnosticMessage::fatal(code, message, "") }
+}
+
+/// Checks the attributes of a client-first-message without its header, and returns its nonce.
+fn parse_client_nonce(bare_message: &str) -> Result<&str, DiagnosticMessage> {
+    // The attributes are `n=<user>,r=<nonce>`, followed by optional extensions. A leading `m=`
+    // is a mandatory extension.
+    let mut attributes = bare_message.split(',');
+    let first_attribute = attributes.next().unwrap_or_default();
+    if first_attribute.starts_with("m=") {
+        let reason = "client requires an unsupported SCRAM extension";
+        return Err(fatal_error(sqlstate::NOT_SUPPORTED, reason, ""));
+    }
+    if !first_attribute.starts_with("n=") {
+        return Err(malformed_error("Attribute expected, but another one was found."));
+    }
+
+    let nonce_attribute = attributes.next().unwrap_or_default();
+    let client_nonce = match nonce_attribute.strip_prefix("r=") {
+        Some(nonce) if is_printable_nonce(nonce) => nonce,
+        _ => return Err(malformed_error("The nonce is missing or not printable.")),
+    };
+    if !attributes.all(is_extension_attribute) {
+        return Err(malformed_error("Malformed attribute after the nonce."));
+    }
+    Ok(client_nonce)
 }

@@ -65,38 +65,12 @@ impl<G: Gate> Session<G> {
         protocol: ProtocolKind,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<(), String>> {
-        match state {
-            RecheckState::Open => {
-                // A statement that references nothing that could change needs no check.
-                let Some(locking_sql) = self.gate.locking_statements(decision) else {
-                    return Some(Ok(()));
-                };
-                if !self.protocol.replies.check_all_answered_or_flush(cx) {
-                    return None;
-                }
-                let Some(permit) = PreparePermit::new(decision) else {
-                    return Some(Err("policy now refuses the statement".to_owned()));
-                };
-
-                // A query or DML statement in a portal holds its locks once its Bind is answered.
-                let has_locks =
-                    protocol == ProtocolKind::Execute && resolves_names_at_bind(&decision.facts);
-                if !has_locks {
-                    let awaits_replies = self.freshness.lock_objects_by_preparing(
-                        permit,
-                        &locking_sql,
-                        &mut self.protocol,
-                        cx,
-                    );
-                    if awaits_replies {
-                        *state = RecheckState::Locking;
-                        return None;
-                    }
-                }
-            }
+        let Session { gate, protocol: wire, freshness, .. } = self;
+        let locks = match state {
+            RecheckState::Open => freshness.start_locking(decision, protocol, gate, wire, cx),
             // The locks are held once the probe that takes them has finished.
-            RecheckState::Locking if self.freshness.probe.is_some() => return None,
-            RecheckState::Locking => {}
+            RecheckState::Locking if freshness.probe.is_some() => LockProgress::Waiting,
+            RecheckState::Locking => LockProgress::Held,
             RecheckState::Reading => {
                 if self.freshness.stale.awaiting_reload || self.freshness.probe.is_some() {
                     return None;
@@ -119,15 +93,25 @@ impl<G: Gate> Session<G> {
                 *state = RecheckState::Open;
                 return Some(Err(reason));
             }
-        }
+        };
 
-        // All locks have been taken, so the catalog can be read.
-        *state = RecheckState::Reading;
-        let reload = self.freshness.reload_catalog(cx);
-        if reload == CatalogReload::NeedsProbe {
-            let _ = self.refresh_names_and_catalog(None, cx);
+        match locks {
+            LockProgress::NotNeeded => Some(Ok(())),
+            LockProgress::Denied => Some(Err("policy now refuses the statement".to_owned())),
+            LockProgress::Waiting => None,
+            LockProgress::Requested => {
+                *state = RecheckState::Locking;
+                None
+            }
+            // The objects can no longer change, so their definitions can be read.
+            LockProgress::Held => {
+                *state = RecheckState::Reading;
+                if self.freshness.reload_catalog(cx) == CatalogReload::NeedsProbe {
+                    let _ = self.refresh_names_and_catalog(None, cx);
+                }
+                None
+            }
         }
-        None
     }
 
     /// Runs the final check for SQL that stores what it reads and also ends its transaction, so
@@ -226,6 +210,32 @@ impl FreshnessTracker {
         true
     }
 
+    /// Starts to lock the objects of an approved statement, which the client sent as `sent_as`.
+    fn start_locking(
+        &mut self,
+        decision: &PostgresDecision,
+        sent_as: ProtocolKind,
+        gate: &impl Gate,
+        protocol: &mut ProtocolState,
+        cx: &mut StepContext<'_>,
+    ) -> LockProgress {
+        let Some(locking_sql) = gate.locking_statements(decision) else {
+            return LockProgress::NotNeeded;
+        };
+        if !protocol.replies.check_all_answered_or_flush(cx) {
+            return LockProgress::Waiting;
+        }
+        let Some(permit) = PreparePermit::new(decision) else { return LockProgress::Denied };
+
+        // A query or DML statement in a portal holds its locks once its Bind is answered.
+        if sent_as == ProtocolKind::Execute && resolves_names_at_bind(&decision.facts) {
+            return LockProgress::Held;
+        }
+
+        let awaits_replies = self.lock_objects_by_preparing(permit, &locking_sql, protocol, cx);
+        if awaits_replies { LockProgress::Requested } else { LockProgress::Held }
+    }
+
     fn recheck_state<'s>(
         &'s mut self,
         enforcer: &'s mut PostgresEnforcer,
@@ -277,4 +287,18 @@ impl FreshnessTracker {
             matches!(seal, RecheckState::Locking | RecheckState::Reading | RecheckState::Done)
         }) && replies.transaction == TransactionStatus::Idle
     }
+}
+
+/// The progress of locking an approved statement's objects.
+enum LockProgress {
+    /// The statement references nothing that could change.
+    NotNeeded,
+    /// Policy now denies the statement.
+    Denied,
+    /// The server must first answer earlier messages.
+    Waiting,
+    /// The messages that take the locks have just been sent.
+    Requested,
+    /// No lock remains to be taken.
+    Held,
 }

@@ -116,6 +116,23 @@ impl DdlRaceDetector {
         gate.catalog_freshness(self.own_ddl == OwnDdlState::Ending)
     }
 
+    /// Returns true if the reply is so late that it may have waited for DDL, and is worth a check.
+    #[inline]
+    fn is_reply_late_enough_to_check(&self, gate: &impl Gate, now: Timestamp) -> bool {
+        // A late reply is checked if a check adds little to its delay.
+        let waited = self.verified_at.elapsed(now);
+        let is_check_cheap = waited > FAST_REPLY_THRESHOLD
+            && waited.0 >= gate.catalog_check_time().0.saturating_mul(REPLY_TO_CHECK_TIME_RATIO);
+
+        // A very late reply is checked at any cost. The time spent on checks does not count, or
+        // every statement in a long series would wait for one.
+        let may_have_resolved_names = self.at_result_start || self.resolves_late;
+        let waited_since_check = waited.min(self.resumed_at.elapsed(now));
+        let is_slow = may_have_resolved_names && waited_since_check >= SLOW_REPLY_THRESHOLD;
+
+        is_check_cheap || is_slow
+    }
+
     /// Records that the catalog check failed, so the withheld result cannot be validated.
     pub(crate) fn note_catalog_check_failed(&mut self) {
         self.check_failed = self.stage == ReplyHandling::Looking;
@@ -218,19 +235,12 @@ impl<G: Gate> Session<G> {
         let Session { gate, enforcer, protocol, freshness, masking, changes, .. } = self;
         freshness.ddl_race.note_reply_forwarded();
         freshness.ddl_race.catalog_checked = true;
-        let running = running_decisions(&protocol.replies);
-
-        // Uncommitted DDL is only in the session-local catalog, which cannot be read now. Compare
-        // other sessions' definitions in the shared catalog instead. Such a session runs one
-        // statement at a time.
-        let has_uncommitted_ddl = freshness.stale.catalog_in_transaction;
-        let earlier_digest =
-            if has_uncommitted_ddl { Some(dependency_digest(gate, &running)) } else { None };
+        let result = UncheckedResult::new(input, gate, &protocol.replies, freshness);
 
         // Switch to the latest catalog and configuration. If that revokes the session's access, it
         // ends only after the answer to a change that may have committed (E10).
         if let Err(revocation) = gate.refresh(cx.now) {
-            if commits_without_returning_rows(protocol, &running, enforcer) {
+            if commits_without_returning_rows(protocol, &result.running, enforcer) {
                 freshness.ddl_race.has_lost_race = true;
                 return false;
             }
@@ -240,7 +250,7 @@ impl<G: Gate> Session<G> {
                 revocation.leaves_inputs_current() && !freshness.ddl_race.check_failed;
             if can_validate
                 && protocol.replies.may_commit_in_flight_write(&enforcer.usage)
-                && is_result_valid(gate, input, &running, earlier_digest, &protocol.prepared, cx)
+                && is_result_valid(gate, &result, &protocol.prepared, cx)
             {
                 return false;
             }
@@ -252,31 +262,30 @@ impl<G: Gate> Session<G> {
 
         // A result counts as invalid if the catalog could not be read.
         let has_check_failed = std::mem::take(&mut freshness.ddl_race.check_failed);
-        let is_valid = !has_check_failed
-            && is_result_valid(gate, input, &running, earlier_digest, &protocol.prepared, cx);
+        let is_valid = !has_check_failed && is_result_valid(gate, &result, &protocol.prepared, cx);
         freshness.ddl_race.config_refreshed = false;
         if is_valid {
             return self.end_reason.is_some();
         }
 
-        if commits_without_returning_rows(protocol, &running, enforcer) {
-            // An error could not undo the change, whose effect the client can read anyway (E10).
+        // An error could not undo such a change, whose effect the client can read anyway (E10).
+        if commits_without_returning_rows(protocol, &result.running, enforcer) {
             freshness.ddl_race.has_lost_race = true;
-        } else {
-            let is_alone = running.len() == 1;
-            match protocol.send_race_error(is_alone, &mut freshness.ddl_race, &enforcer.usage, cx) {
-                RaceReport::Done => {}
-                RaceReport::Cancel(error) => protocol.replies.cancel_over_limit(
-                    &CutoffReason::Engine(error),
-                    &mut masking.guesses,
-                    changes,
-                    &mut enforcer.usage,
-                    cx,
-                ),
-                RaceReport::End(end) => self.end(end, cx),
-            }
+            return self.end_reason.is_some();
         }
 
+        let is_alone = result.running.len() == 1;
+        match protocol.send_race_error(is_alone, &mut freshness.ddl_race, &enforcer.usage, cx) {
+            RaceReport::Done => {}
+            RaceReport::Cancel(error) => protocol.replies.cancel_over_limit(
+                &CutoffReason::Engine(error),
+                &mut masking.guesses,
+                changes,
+                &mut enforcer.usage,
+                cx,
+            ),
+            RaceReport::End(end) => self.end(end, cx),
+        }
         self.end_reason.is_some()
     }
 }
@@ -404,17 +413,8 @@ impl FreshnessTracker {
             ReplyHandling::Pass => {}
         }
 
-        // A late reply may have waited for DDL. It is checked if a check adds little to its delay.
         let race = &self.ddl_race;
-        let waited = race.verified_at.elapsed(cx.now);
-        let is_check_cheap = waited > FAST_REPLY_THRESHOLD
-            && waited.0 >= gate.catalog_check_time().0.saturating_mul(REPLY_TO_CHECK_TIME_RATIO);
-
-        // A very late reply is checked at any cost. The time spent on checks does not count, or
-        // every statement in a long series would wait for one.
-        let may_have_resolved_names = race.at_result_start || race.resolves_late;
-        let waited_since_check = waited.min(race.resumed_at.elapsed(cx.now));
-        let is_slow = may_have_resolved_names && waited_since_check >= SLOW_REPLY_THRESHOLD;
+        let is_late = race.is_reply_late_enough_to_check(gate, cx.now);
 
         // Known DDL causes a check only at the start of a result, so that long-running DDL does not
         // cause constant checks.
@@ -430,7 +430,7 @@ impl FreshnessTracker {
             _ => false,
         });
         if has_running_statement && gate.has_masked_data() {
-            if is_check_cheap || is_slow || is_catalog_unsettled {
+            if is_late || is_catalog_unsettled {
                 self.start_catalog_check(cx);
                 return Withholding::Yes;
             }
@@ -503,16 +503,45 @@ impl FreshnessTracker {
     }
 }
 
-/// Returns true if the result that starts with `input` is valid under the latest catalog.
-/// `earlier_digest` covers the statements' dependencies, if the session has uncommitted DDL.
+/// A result that must be checked against the latest catalog.
+struct UncheckedResult<'a> {
+    /// The server's bytes, from the start of the result.
+    input: &'a [u8],
+    /// The decisions on the running statements.
+    running: Vec<Arc<PostgresDecision>>,
+    /// The digest of their dependencies before the refresh, if the session has uncommitted DDL.
+    earlier_digest: Option<BasisDigest>,
+}
+
+impl<'a> UncheckedResult<'a> {
+    /// Captures the running statements. Call it before the gate is refreshed.
+    #[inline]
+    fn new(
+        input: &'a [u8],
+        gate: &impl Gate,
+        replies: &ReplyTracker,
+        freshness: &FreshnessTracker,
+    ) -> Self {
+        let running = running_decisions(replies);
+
+        // Uncommitted DDL is only in the session-local catalog, which cannot be read now. Compare
+        // other sessions' definitions in the shared catalog instead. Such a session runs one
+        // statement at a time.
+        let has_uncommitted_ddl = freshness.stale.catalog_in_transaction;
+        let earlier_digest =
+            if has_uncommitted_ddl { Some(dependency_digest(gate, &running)) } else { None };
+        Self { input, running, earlier_digest }
+    }
+}
+
+/// Returns true if `result` is valid under the latest catalog.
 fn is_result_valid(
     gate: &mut impl Gate,
-    input: &[u8],
-    running: &[Arc<PostgresDecision>],
-    earlier_digest: Option<BasisDigest>,
+    result: &UncheckedResult<'_>,
     prepared: &PreparedNames,
     cx: &StepContext<'_>,
 ) -> bool {
+    let running = result.running.as_slice();
     // A single DDL statement changes the catalog itself, which is not a race.
     if let [decision] = running {
         // Approved DDL had its objects locked and checked before it ran, so the changes are its own
@@ -521,13 +550,13 @@ fn is_result_valid(
             return true;
         }
         // DDL whose only output is CommandComplete reveals no data.
-        if is_pure_ddl(&decision.facts) && completes_without_rows(input) {
+        if is_pure_ddl(&decision.facts) && completes_without_rows(result.input) {
             return true;
         }
     }
 
     // With uncommitted DDL the statements cannot be decided again, so digests are compared.
-    match earlier_digest {
+    match result.earlier_digest {
         Some(digest) => digest == dependency_digest(gate, running),
         None => running.iter().all(|decision| is_decision_unchanged(gate, decision, prepared, cx)),
     }
@@ -600,6 +629,33 @@ fn commits_without_returning_rows(
     running: &[Arc<PostgresDecision>],
     enforcer: &PostgresEnforcer,
 ) -> bool {
+    if !commits_beyond_undo(protocol, running, enforcer) {
+        return false;
+    }
+
+    // Session state such as a sequence value can reveal data, just as a row can.
+    for decision in running {
+        for statement in statements_run_by(&protocol.prepared, decision) {
+            if may_leave_state_after_rollback(&statement) {
+                return false;
+            }
+            let sql = String::from_utf8_lossy(&statement.text);
+            if writ_postgres::may_return_rows(&sql) {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+/// Returns true if the `running` statements end their transaction, or may change something that the
+/// edge cannot roll back.
+#[inline]
+fn commits_beyond_undo(
+    protocol: &ProtocolState,
+    running: &[Arc<PostgresDecision>],
+    enforcer: &PostgresEnforcer,
+) -> bool {
     let mut ends_transaction = false;
     let mut may_write = false;
     for decision in running {
@@ -617,24 +673,7 @@ fn commits_without_returning_rows(
     let is_metered = enforcer.usage.meter.is_some();
     let can_undo = is_in_transaction || (is_metered && running.iter().any(has_row_limit));
 
-    let commits = ends_transaction || (may_write && !can_undo);
-    if !commits {
-        return false;
-    }
-
-    // Session state such as a sequence value can reveal data, just as a row can.
-    for decision in running {
-        for statement in statements_run_by(&protocol.prepared, decision) {
-            if may_leave_state_after_rollback(&statement) {
-                return false;
-            }
-            let sql = String::from_utf8_lossy(&statement.text);
-            if writ_postgres::may_return_rows(&sql) {
-                return false;
-            }
-        }
-    }
-    true
+    ends_transaction || (may_write && !can_undo)
 }
 
 /// Returns true for approved DDL whose objects stay locked until its last result.

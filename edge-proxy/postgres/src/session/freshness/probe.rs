@@ -318,30 +318,7 @@ impl<G: Gate> Session<G> {
             return DecisionReadiness::Yes;
         }
 
-        // A probe follows all earlier replies. It is useless while the server skips to Sync.
-        if !replies.pending.is_empty() {
-            replies.flush(cx);
-            return DecisionReadiness::Wait;
-        }
-        if replies.skipping_to_sync {
-            return DecisionReadiness::Yes;
-        }
-
-        let is_in_transaction =
-            replies.transaction == TransactionStatus::Open || replies.awaits_sync;
-        if freshness.stale.names {
-            freshness.start_probe(ProbeKind::Names, replies, enforcer, cx);
-        } else if is_in_transaction {
-            // Uncommitted DDL is visible only on the session's own connection.
-            freshness.start_probe(ProbeKind::Catalog, replies, enforcer, cx);
-        } else {
-            // Committed DDL is read into the catalog that all sessions share.
-            freshness.stale.catalog = false;
-            freshness.stale.awaiting_reload = true;
-            freshness.reload = CatalogReloadState::Own;
-            cx.out.effects.push(Effect::RefreshDatabase);
-        }
-        DecisionReadiness::Wait
+        freshness.start_reading_stale_state(replies, enforcer, cx)
     }
 }
 
@@ -381,6 +358,41 @@ impl FreshnessTracker {
             self.stale.names |= self.should_probe_again(changed, now);
         }
         Ok(own)
+    }
+
+    /// Starts to read the stale names, or else the stale catalog, as soon as that is possible.
+    /// Returns whether the current statement can be decided in the meantime.
+    #[inline]
+    fn start_reading_stale_state(
+        &mut self,
+        replies: &mut ReplyTracker,
+        enforcer: &PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) -> DecisionReadiness {
+        // A probe follows all earlier replies. It is useless while the server skips to Sync.
+        if !replies.pending.is_empty() {
+            replies.flush(cx);
+            return DecisionReadiness::Wait;
+        }
+        if replies.skipping_to_sync {
+            return DecisionReadiness::Yes;
+        }
+
+        let is_in_transaction =
+            replies.transaction == TransactionStatus::Open || replies.awaits_sync;
+        if self.stale.names {
+            self.start_probe(ProbeKind::Names, replies, enforcer, cx);
+        } else if is_in_transaction {
+            // Uncommitted DDL is visible only on the session's own connection.
+            self.start_probe(ProbeKind::Catalog, replies, enforcer, cx);
+        } else {
+            // Committed DDL is read into the catalog that all sessions share.
+            self.stale.catalog = false;
+            self.stale.awaiting_reload = true;
+            self.reload = CatalogReloadState::Own;
+            cx.out.effects.push(Effect::RefreshDatabase);
+        }
+        DecisionReadiness::Wait
     }
 
     fn start_probe(

@@ -11,7 +11,7 @@ use writ_model::{DurationMs, Timestamp, sqlstate};
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::freshness::probe::resolves_no_names;
-use crate::session::freshness::{CatalogReload, CatalogReloadState};
+use crate::session::freshness::{CatalogReload, CatalogReloadState, FreshnessTracker};
 use crate::session::{Session, StepContext};
 
 /// How long an estimate is reused for SQL that is decided repeatedly, such as a held statement.
@@ -84,8 +84,22 @@ impl<G: Gate> Session<G> {
             return Some(decision);
         }
 
-        // A recent estimate for the same SQL is reused.
-        if let Some(estimate) = &freshness.estimate
+        freshness.reuse_or_request_estimate(text, &decision, gate, cx)
+    }
+}
+
+impl FreshnessTracker {
+    /// Decides `text` again with a recent estimate for the same SQL. If there is none, asks the
+    /// planner and returns `None`.
+    #[inline]
+    fn reuse_or_request_estimate(
+        &mut self,
+        text: &[u8],
+        decision: &PostgresDecision,
+        gate: &mut impl Gate,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Arc<PostgresDecision>> {
+        if let Some(estimate) = &self.estimate
             && let EstimateState::Rows(rows) = &estimate.state
             && *estimate.text == *text
             && cx.now.since(estimate.requested_at) <= ESTIMATE_AGE_MAX
@@ -93,13 +107,12 @@ impl<G: Gate> Session<G> {
             return Some(gate.decide_with_estimate(text, *rows, cx.now));
         }
 
-        // Otherwise the planner is asked. It gets the rewritten SQL, so that the decision cannot
-        // leak masked values (E3).
-        freshness.estimate = Some(PlannerEstimate {
+        self.estimate = Some(PlannerEstimate {
             text: text.into(),
             requested_at: cx.now,
             state: EstimateState::Awaited,
         });
+        // The planner gets the rewritten SQL, so that the decision cannot leak masked values (E3).
         cx.out.effects.push(Effect::Estimate {
             search_path: gate.names().search_path.clone(),
             text: String::from_utf8_lossy(decision.sql_to_send()).into_owned(),

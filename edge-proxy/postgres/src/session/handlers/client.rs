@@ -19,6 +19,7 @@ use crate::session::limits::indirect_data::finish_or_fail_copy_in;
 use crate::session::limits::throttle::{RateLimitCheck, apply_rate_limit};
 use crate::session::login_change;
 use crate::session::pipeline::send_failing_substitute;
+use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::prepared_names::PreparedNames;
@@ -111,25 +112,7 @@ impl<G: Gate> Session<G> {
         self.lease.pin_if_stateful(facts);
         self.changes.track_statement(decision);
 
-        // Cached names and definitions become stale. An opaque statement may change anything (E2).
-        let is_opaque = !facts.opaque.is_empty();
-        if is_opaque || facts.session.contains(&SessionEffect::Names) {
-            self.freshness.stale.invalidate_name_resolution();
-        }
-        if is_opaque || facts.session.contains(&SessionEffect::Definitions) {
-            self.freshness.stale.invalidate_catalog();
-            let is_in_transaction = self.protocol.replies.transaction == TransactionStatus::Open;
-            let may_commit = is_opaque || !is_in_transaction;
-            self.freshness.ddl_race.note_ddl(decision, may_commit, cx);
-            // The name resolution query also reports the code behind temporary relations.
-            if has_temporary_relations(&self.gate) {
-                self.freshness.stale.invalidate_name_resolution();
-            }
-        }
-        if facts.session.contains(&SessionEffect::TransactionEnd) {
-            self.freshness.ddl_race.note_possible_commit(cx);
-            self.freshness.stale.note_possible_rollback();
-        }
+        self.freshness.invalidate_for_statement(decision, &self.gate, &self.protocol.replies, cx);
 
         // Data that the session reads later keeps this statement's screening and limits.
         self.masking.screening.save_rules_for_later_reads(decision);
@@ -408,12 +391,8 @@ impl<G: Gate> Session<G> {
             // `None` stands for an unknown statement, which makes the EXECUTE opaque.
             let name_bytes = name.as_bytes();
             let candidates = protocol.prepared.candidates_for_execute(name_bytes);
-            let is_target_uncertain = lease
-                .backend_may_have_name_conflict(name_bytes, &protocol.prepared)
-                || protocol.prepared.has_nested_prepared_name(name_bytes)
-                || candidates.is_empty()
-                || candidates.len() > PREPARES_PER_NAME_MAX;
-            if is_target_uncertain {
+            if is_execute_target_uncertain(name_bytes, candidates.len(), &protocol.prepared, lease)
+            {
                 prepared.push(None);
             }
 
@@ -491,6 +470,20 @@ fn refuse_outdated_statement(
         "the search path, a table or your access has changed since \"{name}\" was prepared"
     );
     Some(gate.refuse(sqlstate::REFUSED, &what, "DEALLOCATE it and PREPARE it again"))
+}
+
+/// Returns true if `EXECUTE name` may run a statement that is not among its known candidates.
+#[inline]
+fn is_execute_target_uncertain(
+    name: &[u8],
+    candidate_count: usize,
+    prepared: &PreparedNames,
+    lease: &ConnectionLease,
+) -> bool {
+    lease.backend_may_have_name_conflict(name, prepared)
+        || prepared.has_nested_prepared_name(name)
+        || candidate_count == 0
+        || candidate_count > PREPARES_PER_NAME_MAX
 }
 
 /// Returns true for a refusal that a new decision on the same facts would lose.
@@ -591,6 +584,39 @@ impl ReplyTracker {
 }
 
 impl FreshnessTracker {
+    /// Marks the cached names and definitions that a forwarded statement may change as stale.
+    #[inline]
+    fn invalidate_for_statement(
+        &mut self,
+        decision: &PostgresDecision,
+        gate: &impl Gate,
+        replies: &ReplyTracker,
+        cx: &mut StepContext<'_>,
+    ) {
+        // An opaque statement may change anything (E2).
+        let facts = &decision.facts;
+        let is_opaque = !facts.opaque.is_empty();
+        if is_opaque || facts.session.contains(&SessionEffect::Names) {
+            self.stale.invalidate_name_resolution();
+        }
+
+        if is_opaque || facts.session.contains(&SessionEffect::Definitions) {
+            self.stale.invalidate_catalog();
+            let is_in_transaction = replies.transaction == TransactionStatus::Open;
+            let may_commit = is_opaque || !is_in_transaction;
+            self.ddl_race.note_ddl(decision, may_commit, cx);
+            // The name resolution query also reports the code behind temporary relations.
+            if has_temporary_relations(gate) {
+                self.stale.invalidate_name_resolution();
+            }
+        }
+
+        if facts.session.contains(&SessionEffect::TransactionEnd) {
+            self.ddl_race.note_possible_commit(cx);
+            self.stale.note_possible_rollback();
+        }
+    }
+
     /// Returns true if one query string both uses names and ends a transaction in which earlier
     /// queries changed settings or definitions (E2). Analysis tracks only the changes made within
     /// the string itself.

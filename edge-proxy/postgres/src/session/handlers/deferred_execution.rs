@@ -40,44 +40,14 @@ impl<G: Gate> Session<G> {
         // EXECUTE and utility statements resolve names when they run, so the current names apply.
         let has_same_names = portal.names == *self.gate.names();
         if has_same_names || executes_prepared || is_utility(&original.facts) {
-            // The decision passes through the same stages as at Parse and at Bind.
             let on_text = self.decide_again(&original.text, cx)?;
-            let gate = &mut self.gate;
-            let at_parse = bound_settings::decide_at_parse(gate, on_text, cx.now);
-            let at_bind = bound_settings::decide_at_bind(gate, &at_parse, &portal.bind, cx.now)
-                .unwrap_or(at_parse);
-            let fresh =
-                omitted_masks::rewrite_for_bind_values(gate, at_bind, &original.parameters, cx.now);
-
-            // The SQL of a bound portal cannot be changed.
-            let is_denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
-            if !is_denied && fresh.sql_to_send() != original.sql_to_send() {
-                return MUST_BIND_AGAIN;
-            }
-            return Some(Some(fresh));
+            return Some(revalidate_under_current_names(portal, on_text, &mut self.gate, cx));
         }
 
         // Any other statement reads and writes under the names as they were resolved at Bind.
         let Session { gate, protocol, masking, .. } = self;
-        let fresh = gate.decide_with_names(original, &portal.names, cx.now);
-        if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
-            return Some(Some(fresh));
-        }
-
-        // The functions that it calls resolve their names later, so they are checked again.
-        if original.facts.may_run_user_code() && !gate.may_run_user_code(&original.facts) {
-            return MUST_BIND_AGAIN;
-        }
-        if let Some(refused) =
-            masking.screening.refuse_outdated_cursor(original, gate, &protocol.replies, cx)
-        {
-            return Some(Some(refused));
-        }
-
-        if fresh.sql_to_send() != original.sql_to_send() {
-            return MUST_BIND_AGAIN;
-        }
-        Some(Some(fresh))
+        let screening = &mut masking.screening;
+        Some(revalidate_under_bound_names(portal, gate, &protocol.replies, screening, cx))
     }
 }
 
@@ -150,4 +120,58 @@ fn runs_user_code_through_cursor(screening: &mut ScreeningState, facts: &Stateme
         || screening.retained_data().is_some_and(|taken| {
             taken.fetch_runs_user_code(facts) || (ends && taken.runs_code_at_commit())
         })
+}
+
+/// Takes `on_text`, a new decision on a portal's SQL, through the same stages as at Parse and at
+/// Bind. Returns `None` if the portal must be bound again.
+#[inline]
+fn revalidate_under_current_names(
+    portal: &Portal,
+    on_text: Arc<PostgresDecision>,
+    gate: &mut impl Gate,
+    cx: &StepContext<'_>,
+) -> Option<Arc<PostgresDecision>> {
+    let original = &portal.decision;
+    let at_parse = bound_settings::decide_at_parse(gate, on_text, cx.now);
+    let at_bind =
+        bound_settings::decide_at_bind(gate, &at_parse, &portal.bind, cx.now).unwrap_or(at_parse);
+    let fresh = omitted_masks::rewrite_for_bind_values(gate, at_bind, &original.parameters, cx.now);
+
+    // The SQL of a bound portal cannot be changed.
+    let is_denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
+    if !is_denied && fresh.sql_to_send() != original.sql_to_send() {
+        return None;
+    }
+    Some(fresh)
+}
+
+/// Decides a portal's statement again under the names of its Bind. Returns `None` if the portal
+/// must be bound again.
+#[inline]
+fn revalidate_under_bound_names(
+    portal: &Portal,
+    gate: &mut impl Gate,
+    replies: &ReplyTracker,
+    screening: &mut ScreeningState,
+    cx: &StepContext<'_>,
+) -> Option<Arc<PostgresDecision>> {
+    let original = &portal.decision;
+    let fresh = gate.decide_with_names(original, &portal.names, cx.now);
+    if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
+        return Some(fresh);
+    }
+
+    // The functions that it calls resolve their names later, so they are checked again.
+    if original.facts.may_run_user_code() && !gate.may_run_user_code(&original.facts) {
+        return None;
+    }
+    if let Some(refused) = screening.refuse_outdated_cursor(original, gate, replies, cx) {
+        return Some(refused);
+    }
+
+    // The SQL of a bound portal cannot be changed.
+    if fresh.sql_to_send() != original.sql_to_send() {
+        return None;
+    }
+    Some(fresh)
 }

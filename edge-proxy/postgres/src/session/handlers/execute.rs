@@ -19,15 +19,16 @@ use crate::session::handlers::deferred_execution::{
 use crate::session::limits::metering::{is_exposed_to_ddl_race, why_limits_unenforceable};
 use crate::session::limits::row_counts;
 use crate::session::login_change::routing::{self, RouteStage};
+use crate::session::masking::MaskingState;
 use crate::session::masking::rollback_oracle::must_wait_for_leak_budget;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::session::running::RunningStatement;
-use crate::session::{Session, StepContext};
-use crate::wire::frame::{self, BindParameters};
+use crate::session::running::{RunningStatement, record_statement_outcome};
+use crate::session::{PostgresEnforcer, Session, StepContext};
+use crate::wire::frame::{self, BindParameters, server_tag};
 
 /// An Execute message.
 pub(crate) struct ExecuteMessage<'m> {
@@ -228,22 +229,14 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             row_counts::send_initial_row_count_probe(&decision, protocol, freshness, usage, cx);
         }
 
-        // Further Executes of this portal continue under the same approval.
-        if let Some(portal) = protocol.prepared.portals.get_mut(self.portal) {
-            portal.grant = permit.grant();
-        }
+        protocol.keep_approval_for_portal(self.portal, &permit);
+        protocol.warn_if_portal_writes_masks(self.portal, &decision, masking, enforcer, cx);
 
-        // The client is warned if the statement may write masks instead of real values.
-        if !decision.mask_write_backs.is_empty() || decision.rewritten.is_some() {
-            let portal = protocol.prepared.portals.get(self.portal);
-            let bind = portal.map(|portal| Arc::clone(&portal.bind)).unwrap_or_default();
-            masking.warn_mask_write_back(&decision, &bind, protocol, enforcer, cx);
-        }
-
-        // Screening needs the result's columns, and a pooled connection needs the session's names
-        // of prepared statements.
+        // Rows can be searched for sensitive values only if their columns are known.
         let replies = &mut protocol.replies;
         masking.screening.describe_portal_if_inspected(self.portal, &decision, replies, cx);
+
+        // PREPARE and DEALLOCATE must find the same names as on a dedicated connection.
         lease.sync_statement_names(&decision.facts, protocol, cx);
 
         cx.out.statement_buffer(permit).extend_from_slice(message);
@@ -297,5 +290,61 @@ impl ReplyTracker {
             self.flush(cx);
         }
         waits
+    }
+}
+
+impl ProtocolState {
+    /// Stores the approval that `permit` rests on, if any, in the portal `name`. Further Executes
+    /// of the portal continue under that approval.
+    #[inline]
+    fn keep_approval_for_portal(&mut self, name: &[u8], permit: &Permit) {
+        if let Some(portal) = self.prepared.portals.get_mut(name) {
+            portal.grant = permit.grant();
+        }
+    }
+
+    /// Warns the client if the portal `name` may write masks instead of real values.
+    #[inline]
+    fn warn_if_portal_writes_masks(
+        &self,
+        name: &[u8],
+        decision: &PostgresDecision,
+        masking: &mut MaskingState,
+        enforcer: &mut PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) {
+        if !decision.mask_write_backs.is_empty() || decision.rewritten.is_some() {
+            let portal = self.prepared.portals.get(name);
+            let bind = portal.map(|portal| Arc::clone(&portal.bind)).unwrap_or_default();
+            masking.warn_mask_write_back(decision, &bind, self, enforcer, cx);
+        }
+    }
+
+    /// Ends the oldest pending Execute, and records its outcome. `tag` is the type of the message
+    /// that completes it, and `command` is its command tag.
+    #[inline]
+    pub(super) fn complete_execute(
+        &mut self,
+        tag: u8,
+        command: &[u8],
+        gate: &impl Gate,
+        masking: &mut MaskingState,
+        enforcer: &mut PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) {
+        let completed = self.replies.pending.pop_front();
+        let Some(mut run) = completed.and_then(PendingReply::into_running) else { return };
+        run.note_command_tag(command, frame::command_tag_row_count(command));
+        if tag == server_tag::PORTAL_SUSPENDED {
+            // A portal is suspended after exactly as many rows as it was asked for.
+            run.rows = run.rows.saturating_add(u64::from(run.row_limit));
+        }
+
+        masking.screening.forget_closed_cursors(&run.decision.facts, &mut enforcer.usage);
+        self.drop_portals_if_tx_ended(&run);
+        self.replies.series.note_statement_completed(&run.decision.facts);
+
+        let is_cancelled = false;
+        record_statement_outcome(gate, &run, is_cancelled, &mut self.prepared, enforcer, cx);
     }
 }

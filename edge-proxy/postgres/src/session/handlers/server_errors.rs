@@ -15,7 +15,7 @@ use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::replies::CopyInState;
 use crate::session::running::{RunningStatement, record_statement_outcome};
-use crate::session::{PostgresUsage, Session, StepContext};
+use crate::session::{PostgresEnforcer, PostgresUsage, Session, StepContext};
 use crate::wire::frame::{self, client_tag, field_tag, server_tag};
 use crate::wire::write::{self, ErrorPositions};
 
@@ -79,18 +79,7 @@ impl<G: Gate> Session<G> {
                 let positions = protocol.error_position_mapping(body);
                 let error = ServerError { whole, refusal: refusal.as_ref(), positions };
                 protocol.forward_error(error, gate, ddl_race, login, &mut enforcer.usage, cx);
-                if let Some(rejected) = protocol.replies.pending.front_mut() {
-                    rejected.note_server_rejection();
-                }
-
-                // It skips the other messages until Sync, so their statements fail too.
-                let skipped_runs = protocol.skip_to_sync(freshness, lease, cx);
-                let prepared = &mut protocol.prepared;
-                let is_cancelled = false;
-                for mut run in skipped_runs {
-                    run.note_error(code);
-                    record_statement_outcome(gate, &run, is_cancelled, prepared, enforcer, cx);
-                }
+                protocol.fail_rest_of_series(code, gate, freshness, lease, enforcer, cx);
 
                 // A waiting message will be skipped, and the next one needs its own admission (E1).
                 if protocol.replies.skipping_to_sync {
@@ -122,21 +111,14 @@ impl ProtocolState {
             if refusal.is_none() { masked_row_rejected_error(body) } else { None };
         let refusal = refusal.or(masked_row_error.as_ref());
 
-        // Each step edits the result of the previous one. `None` means that the body is unchanged.
-        let mut edited = None;
-        if refusal.is_none() {
-            edited = redact_diagnostic_fields(gate, body, self, ddl_race);
-        }
-        let current_body = edited.as_deref().unwrap_or(body);
-        if let Some(truncated) = truncate_error_fields(usage.meter.as_deref(), current_body) {
-            edited = Some(truncated);
-        }
-        if let Some(limited) = login.limited.as_deref() {
-            let current_body = edited.as_deref().unwrap_or(body);
-            if let Some(with_hint) = limited.add_privilege_hint_to_error(current_body) {
-                edited = Some(with_hint);
-            }
-        }
+        // `None` means that the body is unchanged.
+        let redacted = if refusal.is_none() {
+            redact_diagnostic_fields(gate, body, self, ddl_race)
+        } else {
+            None
+        };
+        let edited =
+            shorten_and_add_hint(redacted.as_deref().unwrap_or(body), login, usage).or(redacted);
 
         let final_body = edited.as_deref().unwrap_or(body);
         let redacts_row = self.must_redact_row_else_note_read(final_body, gate, cx);
@@ -225,13 +207,7 @@ impl ProtocolState {
         let mut skips_query = false;
         let skipped: Vec<_> = self.replies.pending.drain(..skipped_count).collect();
         for mut pending in skipped.into_iter().rev() {
-            if let Some(undo) = pending.undo_record_mut() {
-                let undo = std::mem::replace(undo, UndoRecord::Nothing);
-                if let Some(name) = undo.statement() {
-                    lease.mark_statement_name_unknown(name);
-                }
-                self.prepared.undo(undo, &mut self.replies.pending);
-            }
+            self.revert_skipped_message(&mut pending, lease);
             skips_query |= matches!(pending, PendingReply::Query(_));
             if let Some(run) = pending.into_running() {
                 runs.push(run);
@@ -249,4 +225,50 @@ impl ProtocolState {
         runs.reverse();
         runs
     }
+
+    /// Reverts what a message that the server has skipped did to the session's prepared statements
+    /// and portals.
+    #[inline]
+    fn revert_skipped_message(&mut self, skipped: &mut PendingReply, lease: &mut ConnectionLease) {
+        let Some(undo) = skipped.undo_record_mut() else { return };
+        let undo = std::mem::replace(undo, UndoRecord::Nothing);
+        if let Some(name) = undo.statement() {
+            lease.mark_statement_name_unknown(name);
+        }
+        self.prepared.undo(undo, &mut self.replies.pending);
+    }
+
+    /// Fails the oldest pending message with the SQLSTATE `code`. The server skips the other
+    /// messages until Sync, so their statements are recorded as failed too.
+    #[inline]
+    fn fail_rest_of_series(
+        &mut self,
+        code: &[u8],
+        gate: &impl Gate,
+        freshness: &mut FreshnessTracker,
+        lease: &mut ConnectionLease,
+        enforcer: &mut PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) {
+        if let Some(rejected) = self.replies.pending.front_mut() {
+            rejected.note_server_rejection();
+        }
+
+        let skipped_runs = self.skip_to_sync(freshness, lease, cx);
+        let is_cancelled = false;
+        for mut run in skipped_runs {
+            run.note_error(code);
+            record_statement_outcome(gate, &run, is_cancelled, &mut self.prepared, enforcer, cx);
+        }
+    }
+}
+
+/// Shortens the fields of an error if the statement's output is limited, and adds a hint if a
+/// limited login caused it. Returns `None` if neither applies.
+#[inline]
+fn shorten_and_add_hint(body: &[u8], login: &LoginState, usage: &PostgresUsage) -> Option<Vec<u8>> {
+    let shortened = truncate_error_fields(usage.meter.as_deref(), body);
+    let Some(limited) = login.limited.as_deref() else { return shortened };
+    let with_hint = limited.add_privilege_hint_to_error(shortened.as_deref().unwrap_or(body));
+    with_hint.or(shortened)
 }

@@ -428,20 +428,7 @@ impl<G: Gate> Session<G> {
                 run.note_command_tag(command, frame::command_tag_row_count(command))
             }
             Some(PendingReply::Execute(_)) => {
-                let completed = protocol.replies.pending.pop_front();
-                if let Some(mut run) = completed.and_then(PendingReply::into_running) {
-                    run.note_command_tag(command, frame::command_tag_row_count(command));
-                    if tag == server_tag::PORTAL_SUSPENDED {
-                        // A portal is suspended after exactly as many rows as it was asked for.
-                        run.rows = run.rows.saturating_add(u64::from(run.row_limit));
-                    }
-                    masking.screening.forget_closed_cursors(&run.decision.facts, usage);
-                    protocol.drop_portals_if_tx_ended(&run);
-                    protocol.replies.series.note_statement_completed(&run.decision.facts);
-                    let prepared = &mut protocol.prepared;
-                    let is_cancelled = false;
-                    record_statement_outcome(gate, &run, is_cancelled, prepared, enforcer, cx);
-                }
+                protocol.complete_execute(tag, command, gate, masking, enforcer, cx)
             }
             _ => self.end(end_on_unexpected_reply("an unexpected command completion"), cx),
         }
@@ -490,14 +477,7 @@ impl<G: Gate> Session<G> {
         // The transaction's DDL is now either committed or gone.
         self.freshness.ddl_race.on_transaction_status(is_open, cx);
         self.masking.screening.drop_non_holdable_cursors(&mut self.enforcer.usage);
-        self.freshness.stale.note_possible_rollback();
-        self.freshness.stale.names_in_transaction = false;
-
-        if self.freshness.stale.catalog_in_transaction {
-            self.freshness.stale.catalog_in_transaction = false;
-            // Dropping the session's own catalog cannot fail.
-            let _ = self.gate.set_local_catalog(None);
-        }
+        self.freshness.forget_transaction_state(&mut self.gate);
     }
 
     /// Handles a ReadyForQuery, which answers the oldest pending Query or Sync.
@@ -665,6 +645,19 @@ impl FreshnessTracker {
     /// Returns true for messages that are streamed without being parsed.
     fn is_streamed_message(&self, tag: u8) -> bool {
         matches!(tag, b'D' | b'd') && self.probe.is_none()
+    }
+
+    /// Forgets the names and the catalog that applied only in the transaction that has ended.
+    #[inline]
+    fn forget_transaction_state(&mut self, gate: &mut impl Gate) {
+        self.stale.note_possible_rollback();
+        self.stale.names_in_transaction = false;
+
+        if self.stale.catalog_in_transaction {
+            self.stale.catalog_in_transaction = false;
+            // Dropping the session's own catalog cannot fail.
+            let _ = gate.set_local_catalog(None);
+        }
     }
 }
 

@@ -10,7 +10,7 @@
 //! Nothing is forwarded until the cancel request has completed, because it could hit the next
 //! statement.
 
-use writ_enforcement::{CutoffReason, DiagnosticMessage, MeterStage};
+use writ_enforcement::{CutoffReason, DiagnosticMessage, MeterStage, StatementMeter};
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::{CursorUse, ValueRetention};
 use writ_model::{BudgetWindow, Limits, RelationUse, StatementFacts, StatementKind, sqlstate};
@@ -177,35 +177,9 @@ impl ReplyTracker {
         // Count the rows that the statement has changed, and fail it if they exceed a limit.
         if meter.stage == MeterStage::Counting
             && let Some(run) = self.pending.front().and_then(PendingReply::running_statement)
+            && let Some(excess) = count_changed_rows(meter, &run.decision, whole, gate, cx)
         {
-            let facts = &run.decision.facts;
-            let message_type = whole.first().copied().unwrap_or_default();
-            let tag = command_tag(message_type, frame::body(whole));
-            // CREATE TABLE AS reports the rows that it has stored with the tag SELECT.
-            let rows_stored = if may_create_table_as(facts) && tag.starts_with(b"SELECT ") {
-                frame::command_tag_row_count(tag)
-            } else {
-                0
-            };
-            let rows_reported = rows_affected(tag);
-
-            let excess =
-                meter.on_rows_changed(facts, rows_reported, rows_stored, gate.budgets(), cx.now);
-            if let Some(mut excess) = excess {
-                // The gate remembers the rollback, so that it can hold a retry for approval.
-                let may_hold_retry = matches!(
-                    excess,
-                    CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_)
-                );
-                if may_hold_retry {
-                    let is_held =
-                        gate.note_rolled_back(&run.decision.text, meter.measurement(), cx.now);
-                    if let CutoffReason::Affected { holds_retry, .. } = &mut excess {
-                        *holds_retry = is_held;
-                    }
-                }
-                self.fail_over_limit(&excess, guesses, changes, usage);
-            }
+            self.fail_over_limit(&excess, guesses, changes, usage);
         }
 
         // A statement that is still within its limits completes normally.
@@ -445,4 +419,38 @@ pub(crate) fn why_limits_unenforceable(
         ));
     }
     None
+}
+
+/// Counts the changed rows that the message `completion` reports. Returns the limit that they
+/// exceed, if any.
+#[inline]
+fn count_changed_rows(
+    meter: &mut StatementMeter<MeteredReply>,
+    decision: &PostgresDecision,
+    completion: &[u8],
+    gate: &mut impl Gate,
+    cx: &StepContext<'_>,
+) -> Option<CutoffReason> {
+    let facts = &decision.facts;
+    let message_type = completion.first().copied().unwrap_or_default();
+    let tag = command_tag(message_type, frame::body(completion));
+
+    // CREATE TABLE AS reports the rows that it has stored with the tag SELECT.
+    let rows_stored = if may_create_table_as(facts) && tag.starts_with(b"SELECT ") {
+        frame::command_tag_row_count(tag)
+    } else {
+        0
+    };
+    let rows_reported = rows_affected(tag);
+    let mut excess =
+        meter.on_rows_changed(facts, rows_reported, rows_stored, gate.budgets(), cx.now)?;
+
+    // The gate remembers the rollback, so that it can hold a retry for approval.
+    if matches!(excess, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_)) {
+        let is_held = gate.note_rolled_back(&decision.text, meter.measurement(), cx.now);
+        if let CutoffReason::Affected { holds_retry, .. } = &mut excess {
+            *holds_retry = is_held;
+        }
+    }
+    Some(excess)
 }

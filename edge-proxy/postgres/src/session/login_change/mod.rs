@@ -140,15 +140,7 @@ pub(super) fn note_statement_forwarded(
     let is_on_limited_login = login.main_login.is_none();
     if reads_activity && is_on_limited_login && !login.sent_activity_notice {
         login.sent_activity_notice = true;
-        let message = format!(
-            "pg_stat_activity may show the state of only those sessions that use the {}",
-            login.kind.as_str()
-        );
-        let hint = "if sessions are missing, ask the database's owner to grant pg_read_all_stats to that role";
-        let notice = DiagnosticMessage {
-            severity: "NOTICE",
-            ..DiagnosticMessage::error(SqlState("00000"), message, hint)
-        };
+        let notice = incomplete_activity_notice(login.kind);
         cx.out.send_diagnostic(&notice, protocol.charset, server_tag::NOTICE);
     }
 
@@ -167,6 +159,21 @@ pub(super) fn note_statement_forwarded(
         let transferred =
             facts.settings.iter().filter(|name| transfer::is_transferred_setting(name));
         login.settings.extend(transferred.take(room).cloned());
+    }
+}
+
+/// Returns the notice that `pg_stat_activity` may omit sessions under a login of this kind.
+#[inline]
+fn incomplete_activity_notice(kind: LoginKind) -> DiagnosticMessage {
+    let message = format!(
+        "pg_stat_activity may show the state of only those sessions that use the {}",
+        kind.as_str()
+    );
+    let hint =
+        "if sessions are missing, ask the database's owner to grant pg_read_all_stats to that role";
+    DiagnosticMessage {
+        severity: "NOTICE",
+        ..DiagnosticMessage::error(SqlState("00000"), message, hint)
     }
 }
 

@@ -311,21 +311,15 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
             return None;
         }
 
-        // A portal, which exists at Execute, cannot move. Nor can temporary tables or transactions.
-        let can_move = protocol != ProtocolKind::Execute
-            && !may_reference_temp_relation(&session.gate, decision)
-            && writer_session(&session.login)
-                .is_some_and(|login| can_change_login(&session.protocol.replies, login));
-        let must_move = exceeds_writer_rights(decision);
-        if can_move && must_move {
-            let Session { login, protocol, freshness, lease, .. } = session;
-            return match start_login_change(login, protocol, freshness, lease, cx) {
+        if exceeds_writer_rights(decision) {
+            let Session { gate, login, protocol: wire, freshness, lease, .. } = session;
+            if !can_move_approved_statement(login, decision, protocol, gate, &wire.replies) {
+                return Some(Err(IN_TRANSACTION_MESSAGE.to_owned()));
+            }
+            return match start_login_change(login, wire, freshness, lease, cx) {
                 Ok(()) => None,
                 Err(refused) => Some(Err(refused.reason)),
             };
-        }
-        if must_move {
-            return Some(Err(IN_TRANSACTION_MESSAGE.to_owned()));
         }
     }
 
@@ -339,4 +333,18 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
     }
 
     session.advance_approval_recheck(&mut held.recheck, decision, protocol, cx)
+}
+
+/// Returns true if an approved statement can move to another connection. A portal, which exists at
+/// Execute, cannot move. Nor can temporary tables or transactions.
+fn can_move_approved_statement(
+    login_state: &LoginState,
+    decision: &PostgresDecision,
+    protocol: ProtocolKind,
+    gate: &impl Gate,
+    replies: &ReplyTracker,
+) -> bool {
+    protocol != ProtocolKind::Execute
+        && !may_reference_temp_relation(gate, decision)
+        && writer_session(login_state).is_some_and(|login| can_change_login(replies, login))
 }

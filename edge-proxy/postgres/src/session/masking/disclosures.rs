@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_audit::disclosure::PossibleDisclosure;
-use writ_enforcement::disclosure::DisclosurePlan;
+use writ_enforcement::disclosure::{DisclosureCollector, DisclosurePlan};
 use writ_model::StatementKind;
 
 use super::MaskingState;
@@ -12,6 +12,7 @@ use crate::gate::PostgresDecision;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
+use crate::session::running::RunningStatement;
 use crate::session::{PostgresEnforcer, StepContext};
 use crate::wire::frame::{self, FrameHeader, field_tag, server_tag};
 
@@ -90,20 +91,7 @@ impl MaskingState {
             collector.record_deferred_error(&mut enforcer.recorder, cx.journal, cx.now);
         }
 
-        // Find the statement whose result this message belongs to.
-        let run = match (header.tag, pending.front()) {
-            // The edge describes a portal just before its Execute.
-            (server_tag::ROW_DESCRIPTION, Some(PendingReply::Description)) => {
-                pending.iter().find_map(PendingReply::running_statement)
-            }
-            // A row description, row, COPY data, function result, error or notice.
-            (
-                b'T' | b'D' | b'd' | b'V' | b'E' | b'N',
-                Some(PendingReply::Query(run) | PendingReply::Execute(run)),
-            ) => Some(run),
-            _ => None,
-        };
-        let Some(run) = run else { return };
+        let Some(run) = statement_answered_by(header.tag, &protocol.replies) else { return };
         // The server's answer to a refused statement is the error that the edge provoked.
         if run.refusal.is_some() && header.tag == server_tag::ERROR {
             return;
@@ -115,10 +103,24 @@ impl MaskingState {
             return;
         };
 
+        self.pass_to_collector(header.tag, body, run.number, protocol, collector);
+    }
+
+    /// Tells `collector` what one message in the result of statement `number` discloses. `body` is
+    /// `None` if the message is incomplete.
+    #[inline]
+    fn pass_to_collector(
+        &mut self,
+        tag: u8,
+        body: Option<&[u8]>,
+        number: u64,
+        protocol: &ProtocolState,
+        collector: &mut DisclosureCollector,
+    ) {
         let reader = &mut self.on_demand.get_or_insert_default().disclosed_rows;
-        match (header.tag, body) {
+        match (tag, body) {
             (server_tag::ROW_DESCRIPTION, Some(body)) => {
-                if let Some(plan) = collector.plan_of(run.number).cloned() {
+                if let Some(plan) = collector.plan_of(number).cloned() {
                     reader.start_result(body, &plan, collector);
                 }
             }
@@ -149,5 +151,23 @@ impl MaskingState {
             }
             _ => {}
         }
+    }
+}
+
+/// Returns the statement whose result a server message of type `tag` belongs to, if such a message
+/// can describe or contain values.
+#[inline]
+fn statement_answered_by(tag: u8, replies: &ReplyTracker) -> Option<&RunningStatement> {
+    match (tag, replies.pending.front()) {
+        // The edge describes a portal just before its Execute.
+        (server_tag::ROW_DESCRIPTION, Some(PendingReply::Description)) => {
+            replies.pending.iter().find_map(PendingReply::running_statement)
+        }
+        // A row description, row, COPY data, function result, error or notice.
+        (
+            b'T' | b'D' | b'd' | b'V' | b'E' | b'N',
+            Some(PendingReply::Query(run) | PendingReply::Execute(run)),
+        ) => Some(run),
+        _ => None,
     }
 }

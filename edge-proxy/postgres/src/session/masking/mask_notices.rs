@@ -75,24 +75,7 @@ impl MaskingState {
             return;
         }
 
-        // Find the assignments whose new value is the column's mask.
-        let mut bind_values = Vec::new();
-        frame::for_each_bind_value(bind, |_, value| bind_values.push(value));
-        let values = WrittenBackValues(bind_values);
-        let written_masks: Vec<&MaskWriteBack> = decision
-            .mask_write_backs
-            .iter()
-            .filter(|write_back| values.is_assigned_value_a_mask(write_back))
-            .collect();
-
-        // A mask that is also an ordinary value, such as 0, leaves its column unchanged only if the
-        // statement writes other masks too.
-        let has_several_masks = written_masks.len() > 1;
-        let unchanged_columns: Vec<&str> = written_masks
-            .iter()
-            .filter(|write_back| !write_back.is_ordinary_value || has_several_masks)
-            .map(|write_back| write_back.column.as_str())
-            .collect();
+        let unchanged_columns = columns_left_unchanged(decision, bind);
         if unchanged_columns.is_empty() {
             return;
         }
@@ -190,6 +173,29 @@ fn warn_masks_stored(
         decision: None,
     };
     send_notice(protocol, &notice, &mut enforcer.usage, cx);
+}
+
+/// Returns the columns that a statement leaves unchanged because their new value is their mask.
+/// `bind` has the statement's formats and values.
+#[inline]
+fn columns_left_unchanged<'d>(decision: &'d PostgresDecision, bind: &[u8]) -> Vec<&'d str> {
+    let mut bind_values = Vec::new();
+    frame::for_each_bind_value(bind, |_, value| bind_values.push(value));
+    let values = WrittenBackValues(bind_values);
+    let written_masks: Vec<&MaskWriteBack> = decision
+        .mask_write_backs
+        .iter()
+        .filter(|write_back| values.is_assigned_value_a_mask(write_back))
+        .collect();
+
+    // A mask that is also an ordinary value, such as 0, leaves its column unchanged only if the
+    // statement writes other masks too.
+    let has_several_masks = written_masks.len() > 1;
+    written_masks
+        .iter()
+        .filter(|write_back| !write_back.is_ordinary_value || has_several_masks)
+        .map(|write_back| write_back.column.as_str())
+        .collect()
 }
 
 fn send_notice(

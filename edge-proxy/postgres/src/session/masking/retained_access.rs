@@ -45,6 +45,33 @@ impl OpenCursor {
     fn can_run_user_code(&self) -> bool {
         !self.is_materialized && self.decision.facts.may_run_user_code()
     }
+
+    /// Decides again whether the statement `runner` may run this cursor.
+    #[inline]
+    fn recheck(
+        &self,
+        runner: &PostgresDecision,
+        gate: &mut impl Gate,
+        cx: &StepContext<'_>,
+    ) -> CursorAccess {
+        let original = &self.decision;
+        let fresh = gate.decide_execute(runner, &[Some(Arc::clone(original))], cx.now);
+        let is_denied = match fresh.policy.verdict {
+            Verdict::Allow => false,
+            // A cursor that was allowed outright has no approval to satisfy a new hold.
+            Verdict::Hold(_) => matches!(original.policy.verdict, Verdict::Allow),
+            Verdict::Deny(_) => true,
+        };
+
+        let has_stricter_mask = self.columns.iter().any(|column| gate.is_mask_stricter(column));
+        if is_denied || has_stricter_mask {
+            CursorAccess::Lost
+        } else if self.can_run_user_code() && !gate.may_run_user_code(&original.facts) {
+            CursorAccess::CodeForbidden
+        } else {
+            CursorAccess::Intact
+        }
+    }
 }
 
 impl RetainedData {
@@ -219,44 +246,54 @@ impl ScreeningState {
             let cursors = self.retained_data().and_then(|retained| retained.cursors.get_mut(&name));
             let Some(cursors) = cursors else { continue };
 
-            // Decide again on each cursor that was last checked under another configuration.
-            let mut has_forbidden_code = false;
-            // At the limit, further cursors with this name were not tracked.
-            let mut has_lost_access = cursors.len() >= PREPARES_PER_NAME_MAX;
-            for opened in cursors.iter_mut().filter(|opened| opened.version != version) {
-                let original = Arc::clone(&opened.decision);
-                let fresh = gate.decide_execute(decision, &[Some(Arc::clone(&original))], cx.now);
-                let is_denied = match fresh.policy.verdict {
-                    Verdict::Allow => false,
-                    // A cursor that was allowed outright has no approval to satisfy a new hold.
-                    Verdict::Hold(_) => matches!(original.policy.verdict, Verdict::Allow),
-                    Verdict::Deny(_) => true,
-                };
-
-                let has_stricter_mask =
-                    opened.columns.iter().any(|column| gate.is_mask_stricter(column));
-                if is_denied || has_stricter_mask {
-                    has_lost_access = true;
-                } else if opened.can_run_user_code() && !gate.may_run_user_code(&original.facts) {
-                    has_forbidden_code = true;
-                } else {
-                    opened.version = version;
-                }
-            }
-
+            let access = recheck_cursors(cursors, decision, version, gate, cx);
             let name = String::from_utf8_lossy(&name);
-            let reason = if has_lost_access {
-                format!("the cursor {name} was opened when you were permitted to see more")
-            } else if has_forbidden_code {
-                format!(
+            let reason = match access {
+                CursorAccess::Intact => continue,
+                CursorAccess::Lost => {
+                    format!("the cursor {name} was opened when you were permitted to see more")
+                }
+                CursorAccess::CodeForbidden => format!(
                     "the cursor {name} calls functions that may not run under the current names and definitions"
-                )
-            } else {
-                continue;
+                ),
             };
             return Some(gate.refuse(sqlstate::REFUSED, &reason, "close it and open it again"));
         }
 
         None
     }
+}
+
+/// Whether an open cursor may still run. A worse result sorts later.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum CursorAccess {
+    Intact,
+    /// It calls functions that may no longer run.
+    CodeForbidden,
+    /// It may have been opened with wider access than the principal has now.
+    Lost,
+}
+
+/// Checks those `cursors` of one name that have not been checked under the configuration `version`.
+/// `runner` is the statement that runs them. Returns the worst result.
+#[inline]
+fn recheck_cursors(
+    cursors: &mut [OpenCursor],
+    runner: &PostgresDecision,
+    version: DecisionVersion,
+    gate: &mut impl Gate,
+    cx: &StepContext<'_>,
+) -> CursorAccess {
+    // At the limit, further cursors with this name were not tracked.
+    let is_at_limit = cursors.len() >= PREPARES_PER_NAME_MAX;
+    let mut worst = if is_at_limit { CursorAccess::Lost } else { CursorAccess::Intact };
+
+    for opened in cursors.iter_mut().filter(|opened| opened.version != version) {
+        let access = opened.recheck(runner, gate, cx);
+        if access == CursorAccess::Intact {
+            opened.version = version;
+        }
+        worst = worst.max(access);
+    }
+    worst
 }

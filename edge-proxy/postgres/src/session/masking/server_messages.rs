@@ -277,23 +277,74 @@ pub(crate) fn redact_diagnostic_fields(
         return Some(replace_text(body, message, None));
     }
 
-    // Otherwise, a message is redacted field by field if user code raised it. Class 22 has the
-    // data exceptions.
-    let is_data_error = field(field_tag::SQLSTATE).starts_with(b"22");
-    let is_from_user_code = is_raised_by_user_code(body);
-    // PostgreSQL's own data errors can quote a value that screening would hide in a result.
-    let needs_redaction =
-        is_from_user_code || (is_data_error && is_running_statement_screened(&protocol.replies));
-    if !needs_redaction {
+    if !needs_field_redaction(body, &protocol.replies) {
         return None;
     }
-
     let rules = gate.redaction_rules()?;
+    redact_each_field(gate, body, &rules, protocol)
+}
+
+/// Returns true if user code raised the message, or if it is a data error of a screened statement.
+/// Such an error can quote a value that screening would hide in a result.
+#[inline]
+fn needs_field_redaction(body: &[u8], replies: &ReplyTracker) -> bool {
+    // Class 22 has the data exceptions.
+    let sqlstate = frame::error_field(body, field_tag::SQLSTATE).unwrap_or_default();
+    let is_data_error = sqlstate.starts_with(b"22");
+    is_raised_by_user_code(body) || (is_data_error && is_running_statement_screened(replies))
+}
+
+/// Redacts each field of an error or notice that can contain values. Returns `None` if no field
+/// needs redaction.
+#[inline]
+fn redact_each_field(
+    gate: &impl Gate,
+    body: &[u8],
+    rules: &RedactionRules,
+    protocol: &ProtocolState,
+) -> Option<Vec<u8>> {
+    let field = |name| frame::error_field(body, name).unwrap_or_default();
+
     // Class P0 has the errors of PL/pgSQL itself, such as those from RAISE.
     let is_plpgsql_error = field(field_tag::SQLSTATE).starts_with(b"P0");
     let is_from_server = is_server_message_of_stored_code(body) && !is_plpgsql_error;
     let is_constraint_violation = matches!(field(field_tag::SQLSTATE), [b'2', b'3', ..] | b"44000");
 
+    replace_fields(body, |code, value| match code {
+        // The detail of a violated constraint or check option has the row that the code built.
+        field_tag::DETAIL if is_from_server && is_constraint_violation => {
+            Some(REDACTION_MARKER.as_bytes().to_vec())
+        }
+        // Dynamic SQL can have a value even in a name, so none of its text is kept.
+        field_tag::CONTEXT | field_tag::INTERNAL_QUERY
+            if has_dynamic_sql(field(field_tag::CONTEXT)) || is_from_server =>
+        {
+            rewrite_in_client_encoding(protocol, value, |text| Some(keep_function_lines(text)))
+        }
+        // Other SQL can have values in its literals.
+        field_tag::CONTEXT | field_tag::INTERNAL_QUERY => {
+            rewrite_in_client_encoding(protocol, value, |text| redact_quoted(text, '\''))
+        }
+        // Code can put arbitrary text in the name fields too.
+        field_tag::MESSAGE
+        | field_tag::DETAIL
+        | field_tag::HINT
+        | field_tag::SCHEMA
+        | field_tag::TABLE
+        | field_tag::COLUMN
+        | field_tag::DATA_TYPE
+        | field_tag::CONSTRAINT => redact_bytes(gate, value, rules, protocol),
+        _ => None,
+    })
+}
+
+/// Copies the fields of an error or notice, with the values that `replacement_for` returns in place
+/// of the original ones. Returns `None` if no field was replaced.
+#[inline]
+fn replace_fields(
+    body: &[u8],
+    replacement_for: impl Fn(u8, &[u8]) -> Option<Vec<u8>>,
+) -> Option<Vec<u8>> {
     // Each field is a type code and a null-terminated value. A zero code ends the list.
     let mut unread = body;
     let mut out = Vec::with_capacity(body.len());
@@ -302,36 +353,10 @@ pub(crate) fn redact_diagnostic_fields(
         && code != 0
     {
         let Some(value) = frame::take_cstr(&mut unread) else { break };
-        let redacted = match code {
-            // The detail of a violated constraint or check option has the row that the code built.
-            field_tag::DETAIL if is_from_server && is_constraint_violation => {
-                Some(REDACTION_MARKER.as_bytes().to_vec())
-            }
-            // Dynamic SQL can also have a value in a name.
-            field_tag::CONTEXT | field_tag::INTERNAL_QUERY
-                if has_dynamic_sql(field(field_tag::CONTEXT)) || is_from_server =>
-            {
-                rewrite_in_client_encoding(protocol, value, |text| Some(keep_function_lines(text)))
-            }
-            // Code can also put arbitrary text in the name fields.
-            field_tag::MESSAGE
-            | field_tag::DETAIL
-            | field_tag::HINT
-            | field_tag::SCHEMA
-            | field_tag::TABLE
-            | field_tag::COLUMN
-            | field_tag::DATA_TYPE
-            | field_tag::CONSTRAINT => redact_bytes(gate, value, &rules, protocol),
-            // Dynamic SQL has the values in its literals.
-            field_tag::CONTEXT | field_tag::INTERNAL_QUERY => {
-                rewrite_in_client_encoding(protocol, value, |text| redact_quoted(text, '\''))
-            }
-            _ => None,
-        };
-
-        is_changed |= redacted.is_some();
+        let replacement = replacement_for(code, value);
+        is_changed |= replacement.is_some();
         out.push(code);
-        out.extend_from_slice(redacted.as_deref().unwrap_or(value));
+        out.extend_from_slice(replacement.as_deref().unwrap_or(value));
         out.push(0);
     }
 

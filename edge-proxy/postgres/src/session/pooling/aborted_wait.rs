@@ -93,46 +93,38 @@ impl<G: Gate> Session<G> {
             client_tag::CLOSE | client_tag::DESCRIBE => return Some(aborted_wait_error(code)),
             _ => return None,
         };
+        let error = aborted_wait_error(code);
 
-        // Find the statement and its parameters for the audit record.
-        let mut decision = None;
-        let mut parameter_types = None;
-        let mut bind_tail = None;
-        if tag == client_tag::QUERY
-            && let Some(text) = frame::query_text(body)
-        {
-            decision = Some(self.gate.decide(text, cx.now));
-        } else if tag == client_tag::PARSE
-            && let Some(parts) = frame::read_parse_message(body)
-        {
-            decision = Some(self.gate.decide(parts.text, cx.now));
-        } else if tag == client_tag::BIND
-            && let Some(parts) = frame::read_bind(body)
-        {
-            bind_tail = Some(parts.tail);
-            if let Some(prepared) = self.protocol.prepared.statements.get(parts.statement) {
-                decision = Some(Arc::clone(&prepared.decision));
-                parameter_types = Some(Arc::clone(prepared.known_parameter_types()));
+        // Only a Bind has parameters. Their types come from the prepared statement that it names.
+        let bind = if tag == client_tag::BIND { frame::read_bind(body) } else { None };
+        let statements = &self.protocol.prepared.statements;
+        let bound = bind.as_ref().and_then(|bind| statements.get(bind.statement));
+        let known_types = bound.map(|statement| Arc::clone(statement.known_parameter_types()));
+        let types = known_types.as_deref().unwrap_or_default();
+        let parameters = bind.as_ref().map(|bind| BindParameters { tail: bind.tail, types });
+
+        // The audit record needs a decision. An unknown statement is recorded as a refusal.
+        let known_decision = match tag {
+            client_tag::QUERY => frame::query_text(body).map(|text| self.gate.decide(text, cx.now)),
+            client_tag::PARSE => {
+                frame::read_parse_message(body).map(|parse| self.gate.decide(parse.text, cx.now))
             }
-        }
-
-        let message = aborted_wait_error(code);
-        // A message whose statement is not known is recorded as a refusal.
+            _ => bound.map(|statement| Arc::clone(&statement.decision)),
+        };
         let decision: Arc<PostgresDecision> =
-            decision.unwrap_or_else(|| self.gate.refuse(code, &message.message, &message.hint));
-        let types = parameter_types.as_deref().unwrap_or_default();
-        let parameters = bind_tail.map(|tail| BindParameters { tail, types });
+            known_decision.unwrap_or_else(|| self.gate.refuse(code, &error.message, &error.hint));
 
+        // Record the statement, and then its outcome.
         let run = writ_enforcement::record_unrunnable_statement(
             &mut self.admission_engine(protocol, parameters, cx),
             &decision,
-            message.clone(),
+            error.clone(),
         );
         let is_cancelled = true;
         let prepared = &mut self.protocol.prepared;
         record_statement_outcome(&self.gate, &run, is_cancelled, prepared, &mut self.enforcer, cx);
 
-        Some(message)
+        Some(error)
     }
 
     /// Answers the front message without a connection if its wait was aborted. `whole` is empty if

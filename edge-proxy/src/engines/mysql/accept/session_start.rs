@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use writ_audit::SessionProfile;
 use writ_edge_mysql::accounts::{AccountGrants, GRANTS_QUERY};
 use writ_edge_mysql::settings::{READ_ONLY_STATEMENT, ReaderSettings, lock_timeout_statement};
 use writ_edge_mysql::wire::handshake::{LoginRequest, UTF8MB4_COLLATION, capability};
 use writ_edge_mysql::{MysqlGate, MysqlSession, MysqlStateSource};
 use writ_enforcement::CancelRequest;
 use writ_model::config::LoginKind;
+use writ_model::limits::SessionTerms;
 use writ_model::sqlstate;
 
 use super::MysqlAcceptor;
@@ -18,7 +20,7 @@ use crate::engines::mysql::ENGINE;
 use crate::engines::mysql::database::served::MysqlDatabase;
 use crate::engines::mysql::session::MysqlTask;
 use crate::engines::mysql::session::server_link::read_settings;
-use crate::engines::mysql::upstream::MysqlConnection;
+use crate::engines::mysql::upstream::{MysqlConnection, MysqlQueryError};
 use crate::identity::verified::VerifiedIdentity;
 use crate::local_client::LocalLogin;
 use crate::login::delegation::ClientOrigin;
@@ -122,43 +124,22 @@ impl MysqlAcceptor {
         SessionStart { request, origin, greeting_id, setup }: SessionStart<'_>,
         trace: &mut LoginTrace,
     ) -> Result<OpenedSession, ClientRefusal> {
+        // Check that the client may connect.
         let login = &self.shared.login;
         let name = self.database.as_str();
         let admitted = login.admit(reserved, identity, name, ENGINE, origin.channel).await?;
-        let identity = &admitted.identity;
         let database = downcast_database::<MysqlDatabase>(&admitted.database)?;
-
-        // The client chooses its application name, so only printable ASCII is kept.
-        let application: String = request
-            .application_name()
-            .chars()
-            .filter(|character| matches!(character, ' '..='~'))
-            .take(APPLICATION_NAME_BYTES_MAX)
-            .collect();
-        let client_description = origin.describe_client(identity, &application);
-
-        // The gate decides whether policy lets this client connect, and under which terms.
-        let source = Arc::clone(&database) as Arc<dyn MysqlStateSource>;
-        let now = (login.services.clock)();
+        let application = printable_application_name(request);
         let (gate, terms) =
-            MysqlGate::connect(source, client_description, now).map_err(|denial| {
-                ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step)
-            })?;
-        login.begin_deployment(identity, &admitted.database).await?;
+            self.authorize_client(&database, &admitted.identity, origin, &application)?;
+        login.begin_deployment(&admitted.identity, &admitted.database).await?;
 
+        // Connect to the server.
         let account = gate.account_name().to_owned();
         let profile =
             admitted.session_profile(origin, gate.authorization().actor(), application, account);
-
-        // Connect to the server. The attributes show its administrators whose session this is.
-        let attributes = [
-            ("program_name", profile.application_name.clone()),
-            ("writ_principal", profile.principal.to_string()),
-            ("writ_session", profile.session.to_string()),
-        ];
-        let attributes = attributes.map(|(name, value)| (name.to_owned(), value)).to_vec();
+        let forwarded = login_request_for_server(request, &profile);
         let read_only = gate.authorization().is_read_only().then(|| READ_ONLY_STATEMENT.to_owned());
-        let forwarded = LoginRequest { attributes, ..request.clone() };
         let setup = [setup, read_only, terms.lock_timeout.map(lock_timeout_statement)];
         let (server, settings) =
             connect_to_server(&database, gate.login_kind(), forwarded, setup).await?;
@@ -172,26 +153,42 @@ impl MysqlAcceptor {
         let cancel = CancelRequest { process_id, key: registered.cancel_key.clone() };
 
         // Record the start of the session.
-        let epoch = gate.state().config.epoch;
-        let status = server.status;
         let opening = SessionOpening {
             profile: &profile,
             terms: &terms,
-            epoch,
+            epoch: gate.state().config.epoch,
             tls: true,
             channel: origin.channel,
         };
         let (recorded, supervisor) = login.open_session(admitted, registered, opening, trace);
 
+        // The caller completes the task with the client's stream.
+        let status = server.status;
         let mut session = MysqlSession::new(gate, profile, settings, status);
         if let Some(id) = &origin.script {
             session.start_script(id.clone());
         }
-
         let build_task = Box::new(move |client| {
             MysqlTask::new(session, client, server, database, ids, supervisor)
         });
         Ok(OpenedSession { build_task, recorded, status, cancel })
+    }
+
+    /// Asks the policy whether a client may connect. Returns the gate that decides its statements,
+    /// and the terms of its session.
+    fn authorize_client(
+        &self,
+        database: &Arc<MysqlDatabase>,
+        identity: &VerifiedIdentity,
+        origin: &ClientOrigin,
+        application: &str,
+    ) -> Result<(MysqlGate, SessionTerms), ClientRefusal> {
+        let client = origin.describe_client(identity, application);
+        let source = Arc::clone(database) as Arc<dyn MysqlStateSource>;
+        let now = (self.shared.login.services.clock)();
+        MysqlGate::connect(source, client, now).map_err(|denial| {
+            ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step)
+        })
     }
 }
 
@@ -209,8 +206,39 @@ async fn connect_to_server(
         unreachable_refusal(entry.name.as_str())
     };
 
-    // The client may give Writ's name for the database, unless the server has a schema of that
-    // name. That name, or none, selects the configured default database.
+    apply_default_database(served, &mut request);
+    let target = served
+        .connect_target_for_login(login)
+        .ok_or_else(|| log_and_refuse(&"the account is not configured"))?;
+    let mut server = MysqlConnection::open(target, &request).await.map_err(|error| {
+        refusal_for_bad_request(served, &request, &error).unwrap_or_else(|| log_and_refuse(&error))
+    })?;
+
+    let privileges_refusal =
+        refusal_for_excess_privileges(served, login, &target.database.username, &mut server)
+            .await
+            .map_err(|error| log_and_refuse(&error))?;
+
+    // The settings are read after the setup statements, which can change them.
+    for statement in setup.into_iter().flatten() {
+        server.query(statement).await.map_err(|error| log_and_refuse(&error))?;
+    }
+    let settings = read_settings(&mut server).await.map_err(|error| log_and_refuse(&error))?;
+
+    let allows_latin1 = true;
+    let refusal =
+        privileges_refusal.or_else(|| settings.check(allows_latin1).err().map(Into::into));
+    if let Some(refusal) = refusal {
+        server.close().await;
+        return Err(refusal);
+    }
+    Ok((server, settings))
+}
+
+/// Selects the configured default database if the client has named none, or has given Writ's name
+/// for the database. A schema of the same name on the server takes precedence over Writ's name.
+fn apply_default_database(served: &MysqlDatabase, request: &mut LoginRequest) {
+    let entry = served.database();
     let is_alias = request.database == entry.name.as_str()
         && served
             .latest_state()
@@ -218,63 +246,74 @@ async fn connect_to_server(
     if request.database.is_empty() || is_alias {
         request.database.clone_from(&entry.dbname);
     }
+}
 
-    let target = served
-        .connect_target_for_login(login)
-        .ok_or_else(|| log_and_refuse(&"the account is not configured"))?;
-    let opened = MysqlConnection::open(target, &request).await;
-    let mut server = match opened {
-        Ok(server) => server,
+/// Returns the refusal for a login that failed because of what the client has asked for.
+fn refusal_for_bad_request(
+    served: &MysqlDatabase,
+    request: &LoginRequest,
+    error: &ConnectError,
+) -> Option<ClientRefusal> {
+    let entry = served.database();
+    match error {
         // The server does not have the database, or does not let the edge's account use it.
-        Err(ConnectError::Server(error))
+        ConnectError::Server(error)
             if error.sqlstate == "42000" && request.database != entry.dbname =>
         {
             let reason = format!("unknown database {:?}", request.database);
             let hint = format!("connect to the database {}, or to none", entry.dbname);
-            return Err(ClientRefusal::new(sqlstate::UNKNOWN_DATABASE, reason, hint));
+            Some(ClientRefusal::new(sqlstate::UNKNOWN_DATABASE, reason, hint))
         }
-        Err(ConnectError::Server(error)) if error.message.contains("character_set_client") => {
+        ConnectError::Server(error) if error.message.contains("character_set_client") => {
             let reason = "the database does not accept this character set";
-            return Err(ClientRefusal::new(sqlstate::NOT_SUPPORTED, reason, "use utf8mb4"));
+            Some(ClientRefusal::new(sqlstate::NOT_SUPPORTED, reason, "use utf8mb4"))
         }
-        Err(error) => return Err(log_and_refuse(&error)),
-    };
+        _ => None,
+    }
+}
 
-    // A limited account must not have more privileges than its kind allows.
-    let mut refusal = None;
-    if login != LoginKind::Main {
-        let account = &target.database.username;
-        let rows = server.query(GRANTS_QUERY).await.map_err(|error| log_and_refuse(&error))?;
-        let mut problems = AccountGrants::new(account, &rows).excess_privileges(login);
-        if let Some(problem) = problems.pop() {
-            let reason = format!(
-                "the account {account} has too many privileges: it {} on {}",
-                problem.description, problem.object
-            );
-            let hint = format!(
-                "ask an administrator to run `writ databases harden {} --apply`",
-                entry.name
-            );
-            refusal = Some(ClientRefusal::new(sqlstate::UNAVAILABLE, reason, hint));
-        }
+/// Returns a refusal if `account` is a limited one, and has more privileges than its kind allows.
+async fn refusal_for_excess_privileges(
+    served: &MysqlDatabase,
+    login: LoginKind,
+    account: &str,
+    server: &mut MysqlConnection,
+) -> Result<Option<ClientRefusal>, MysqlQueryError> {
+    if login == LoginKind::Main {
+        return Ok(None);
     }
 
-    // The settings are read after the setup statements, which can change them.
-    for statement in setup.into_iter().flatten() {
-        server.query(statement).await.map_err(|error| log_and_refuse(&error))?;
-    }
-    let settings = read_settings(&mut server).await.map_err(|error| log_and_refuse(&error))?;
-    let allows_latin1 = true;
-    if refusal.is_none()
-        && let Err(unsupported) = settings.check(allows_latin1)
-    {
-        refusal = Some(unsupported.into());
-    }
+    let rows = server.query(GRANTS_QUERY).await?;
+    let mut problems = AccountGrants::new(account, &rows).excess_privileges(login);
+    let Some(problem) = problems.pop() else { return Ok(None) };
 
-    if let Some(refusal) = refusal {
-        server.close().await;
-        return Err(refusal);
-    }
+    let reason = format!(
+        "the account {account} has too many privileges: it {} on {}",
+        problem.description, problem.object
+    );
+    let name = &served.database().name;
+    let hint = format!("ask an administrator to run `writ databases harden {name} --apply`");
+    Ok(Some(ClientRefusal::new(sqlstate::UNAVAILABLE, reason, hint)))
+}
 
-    Ok((server, settings))
+/// Returns the client's application name. The client chooses it, so only printable ASCII is kept.
+fn printable_application_name(request: &LoginRequest) -> String {
+    request
+        .application_name()
+        .chars()
+        .filter(|character| matches!(character, ' '..='~'))
+        .take(APPLICATION_NAME_BYTES_MAX)
+        .collect()
+}
+
+/// Returns the client's login request, with attributes that show the server's administrators whose
+/// session this is.
+fn login_request_for_server(request: &LoginRequest, profile: &SessionProfile) -> LoginRequest {
+    let attributes = [
+        ("program_name", profile.application_name.clone()),
+        ("writ_principal", profile.principal.to_string()),
+        ("writ_session", profile.session.to_string()),
+    ];
+    let attributes = attributes.map(|(name, value)| (name.to_owned(), value)).to_vec();
+    LoginRequest { attributes, ..request.clone() }
 }

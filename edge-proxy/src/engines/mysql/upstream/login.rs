@@ -101,11 +101,34 @@ pub(super) async fn log_in(
     let greeting =
         Greeting::parse(&payload).ok_or_else(|| unexpected_packet_error(database, &payload))?;
 
-    // Put the answer to the challenge into the login request.
     let password = match database.credential {
         CredentialRef::None => Secret::new(String::new()),
         _ => used.password(target).await?,
     };
+    answer_first_challenge(database, &greeting, &password, &mut request)?;
+    request.capabilities = (request.capabilities & capability::FORWARDED) | capability::MYSQL;
+
+    // Switch to TLS before the login request is sent, unless TLS is disabled.
+    let mut packets = if database.tls == UpstreamTls::Disable {
+        PacketStream::new(UpstreamStream::Plain(plain.stream), plain.sequence)
+    } else {
+        check_tls_support(database, &greeting)?;
+        request.capabilities |= capability::SSL;
+        switch_to_tls(target, plain, &request, used).await?
+    };
+
+    packets.write(&request.encode()).await.map_err(protocol_error)?;
+    let status = authenticate(&mut packets, database, &password).await?;
+    Ok(MysqlConnection { packets, greeting, status, warning_count: 0 })
+}
+
+/// Puts the answer to the greeting's challenge into the login request.
+fn answer_first_challenge(
+    database: &Database,
+    greeting: &Greeting,
+    password: &Secret<String>,
+    request: &mut LoginRequest,
+) -> Result<(), ConnectError> {
     // The server asks again if the account has another method.
     let method = if greeting.challenge.method == CACHING_SHA2_PASSWORD {
         CACHING_SHA2_PASSWORD
@@ -114,34 +137,33 @@ pub(super) async fn log_in(
     };
     request.method = method.to_owned();
     let challenge = AuthChallenge { method: method.to_owned(), ..greeting.challenge.clone() };
-    request.response = respond(database, &challenge, &password)?;
-    request.capabilities = (request.capabilities & capability::FORWARDED) | capability::MYSQL;
+    request.response = respond(database, &challenge, password)?;
+    Ok(())
+}
 
-    // Switch to TLS before the login request is sent, unless TLS is disabled.
-    let mut packets = if database.tls == UpstreamTls::Disable {
-        PacketStream::new(UpstreamStream::Plain(plain.stream), plain.sequence)
-    } else {
-        let supports_tls = greeting.capabilities & capability::SSL != 0;
-        if !supports_tls {
-            let reason = "the server does not support TLS; give it a certificate, or set the database's tls to disable if the network is private";
-            return Err(ConnectError::Tls {
-                address: format_host_port(database),
-                reason: reason.to_owned(),
-            });
-        }
+/// Fails unless the server's greeting offers TLS.
+fn check_tls_support(database: &Database, greeting: &Greeting) -> Result<(), ConnectError> {
+    if greeting.capabilities & capability::SSL != 0 {
+        return Ok(());
+    }
+    let reason = "the server does not support TLS; give it a certificate, or set the database's tls to disable if the network is private";
+    Err(ConnectError::Tls { address: format_host_port(database), reason: reason.to_owned() })
+}
 
-        request.capabilities |= capability::SSL;
-        // The request for TLS is the start of the login request.
-        let encoded = request.encode();
-        let tls_request = encoded.get(..TLS_REQUEST_BYTES).unwrap_or_default();
-        plain.write(tls_request).await.map_err(protocol_error)?;
-        let tls = tls::handshake(target, plain.stream, Some(used)).await?;
-        PacketStream::new(UpstreamStream::Tls(Box::new(tls)), plain.sequence)
-    };
+/// Asks the server for TLS, and runs the TLS handshake.
+async fn switch_to_tls(
+    target: ConnectTarget<'_>,
+    mut plain: PacketStream<tokio::net::TcpStream>,
+    request: &LoginRequest,
+    used: &mut UsedCredentials,
+) -> Result<PacketStream<UpstreamStream>, ConnectError> {
+    // The request for TLS is the start of the login request.
+    let encoded = request.encode();
+    let tls_request = encoded.get(..TLS_REQUEST_BYTES).unwrap_or_default();
+    plain.write(tls_request).await.map_err(protocol_error)?;
 
-    packets.write(&request.encode()).await.map_err(protocol_error)?;
-    let status = authenticate(&mut packets, database, &password).await?;
-    Ok(MysqlConnection { packets, greeting, status, warning_count: 0 })
+    let tls = tls::handshake(target, plain.stream, Some(used)).await?;
+    Ok(PacketStream::new(UpstreamStream::Tls(Box::new(tls)), plain.sequence))
 }
 
 /// Answers the server until it accepts the login. Returns its status flags.

@@ -1,6 +1,7 @@
 //! Accepts a client: authenticates and authorizes it, connects it to its database, and runs its
 //! session.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -30,7 +31,9 @@ use super::upstream::pool::ServerGreeting;
 use crate::accept::ClientAcceptor;
 use crate::accept::closing::close_gracefully;
 use crate::accept::proxy_protocol::read_client_address;
+use crate::control_plane::approvals::deployments::FollowedDeployment;
 use crate::database::registry::served::downcast_database;
+use crate::identity::verified::VerifiedIdentity;
 use crate::limits::LimitKind;
 use crate::login::delegation::ClientOrigin;
 use crate::login::{AdmittedLogin, RecordedSession, RegisteredSession, SessionOpening};
@@ -63,6 +66,38 @@ struct ScriptHandshake {
     address: SocketAddr,
 }
 
+/// A connection whose handshake has ended.
+struct CompletedHandshake {
+    outcome: HandshakeOutcome,
+    /// The client's real address, or the refusal for its PROXY protocol header.
+    client_address: Result<SocketAddr, Box<ClientRefusal>>,
+    channel_binding: scram::ChannelBindingData,
+}
+
+/// A client whose identity is verified, and the database that it has asked for.
+struct AuthenticatedClient<'a> {
+    identity: &'a VerifiedIdentity,
+    origin: &'a ClientOrigin,
+    database: &'a Arc<PostgresDatabase>,
+}
+
+impl AuthenticatedClient<'_> {
+    /// Connects to the database, but stops waiting if the client closes `stream`.
+    async fn connect_unless_gone(
+        &self,
+        stream: &ClientStream,
+        is_pooled: bool,
+        parameters: Vec<(String, String)>,
+    ) -> Result<(UpstreamLink, ServerGreeting), ClientRefusal> {
+        let principal = self.identity.principal();
+        tokio::select! {
+            biased;
+            linked = backend::open_upstream_link(self.database, principal, is_pooled, parameters) => linked,
+            () = stream.wait_closed() => Err(client_gone_refusal()),
+        }
+    }
+}
+
 /// A client that is authenticated and allowed to use its database.
 struct AdmittedClient {
     gate: PolicyGate,
@@ -73,59 +108,33 @@ struct AdmittedClient {
     profile: SessionProfile,
     terms: SessionTerms,
     /// Dropped last, so that the connection closes before its place is free.
-    login: AdmittedLogin,
+    admitted: AdmittedLogin,
 }
 
 impl PostgresAcceptor {
-    /// Serves one connection until it closes. Returns the client instead if it wants to send a script.
+    /// Serves one connection until it closes. Returns the client instead if it wants to send a
+    /// script.
     async fn serve_connection(
         self,
-        mut tcp: TcpStream,
-        address: SocketAddr,
+        tcp: TcpStream,
+        peer: SocketAddr,
     ) -> Option<Box<ScriptHandshake>> {
         let telemetry = self.shared.login.services.journal.telemetry();
-        let mut login = LoginTrace::begin(telemetry, address, ENGINE);
+        let mut trace = LoginTrace::begin(telemetry, peer, ENGINE);
 
-        // Only a limited number of connections may be in the handshake at the same time.
-        let Ok(handshake_permit) =
-            Arc::clone(&self.shared.login.handshake_permits).try_acquire_owned()
-        else {
-            self.note_non_postgres_client(
-                address,
-                "too many connections have not sent a startup message",
-            );
-            return None;
-        };
-
-        // Read the PROXY protocol header and run the handshake, both within the login timeout.
-        let (acceptor, channel_binding) = self.tls_acceptor();
-        let proxies = &self.shared.transport.proxies;
-        let handshake = Box::pin(async move {
-            let client_address =
-                read_client_address(proxies, &mut tcp, address).await?.map_err(Box::new);
-            run_handshake(tcp, &acceptor).await.map(|outcome| (outcome, client_address))
-        });
-        let result =
-            tokio::time::timeout(self.shared.login.limits.login_timeout(), handshake).await;
-        drop(handshake_permit);
-
-        let timed_out = || std::io::Error::other("timed out waiting for the startup message");
-        let (outcome, client_address) = match result.unwrap_or_else(|_| Err(timed_out())) {
-            Ok(opened) => opened,
-            Err(error) => {
-                self.note_non_postgres_client(address, &error.to_string());
-                return None;
-            }
-        };
+        let CompletedHandshake { outcome, client_address, channel_binding } = self
+            .complete_handshake(tcp, peer)
+            .await
+            .inspect_err(|error| self.note_non_postgres_client(peer, &error.to_string()))
+            .ok()?;
 
         match outcome {
             HandshakeOutcome::Session(mut stream, startup) => {
                 // A refusal for the PROXY header is sent only now, when the client can read it.
                 let address = match client_address {
-                    Ok(client_address) => client_address,
+                    Ok(address) => address,
                     Err(refusal) => {
-                        Box::pin(self.refuse_client(&mut stream, &startup, address, *refusal))
-                            .await;
+                        Box::pin(self.refuse_client(&mut stream, &startup, peer, *refusal)).await;
                         return None;
                     }
                 };
@@ -133,24 +142,50 @@ impl PostgresAcceptor {
                     return Some(Box::new(ScriptHandshake { stream, startup, address }));
                 }
 
-                login.finish_step(LoginTraceStep::Tls);
-                let session = (self.shared.login.new_session_id)();
+                trace.finish_step(LoginTraceStep::Tls);
                 let origin = ClientOrigin {
                     address,
                     is_tls: stream.is_tls(),
                     channel: SessionChannel::Native,
-                    session,
+                    session: (self.shared.login.new_session_id)(),
                     script: None,
                 };
-                self.run_session(stream, startup, Box::new((origin, channel_binding)), login).await;
+                self.run_session(stream, startup, Box::new((origin, channel_binding)), trace).await;
             }
             HandshakeOutcome::Cancel(stream, request) => {
-                self.handle_cancel(&request, client_address.unwrap_or(address)).await;
+                self.handle_cancel(&request, client_address.unwrap_or(peer)).await;
                 close_gracefully(stream).await;
             }
-            HandshakeOutcome::Nothing(reason) => self.note_non_postgres_client(address, &reason),
+            HandshakeOutcome::Nothing(reason) => self.note_non_postgres_client(peer, &reason),
         }
         None
+    }
+
+    /// Reads the PROXY protocol header and runs the handshake, both within the login timeout.
+    async fn complete_handshake(
+        &self,
+        mut tcp: TcpStream,
+        peer: SocketAddr,
+    ) -> io::Result<CompletedHandshake> {
+        // Only a limited number of connections may be in the handshake at the same time.
+        let login = &self.shared.login;
+        let Ok(permit) = Arc::clone(&login.handshake_permits).try_acquire_owned() else {
+            return Err(io::Error::other("too many connections have not sent a startup message"));
+        };
+
+        let (acceptor, channel_binding) = self.tls_acceptor();
+        let proxies = &self.shared.transport.proxies;
+        let handshake = Box::pin(async move {
+            let client_address =
+                read_client_address(proxies, &mut tcp, peer).await?.map_err(Box::new);
+            run_handshake(tcp, &acceptor).await.map(|outcome| (outcome, client_address))
+        });
+        let result = tokio::time::timeout(login.limits.login_timeout(), handshake).await;
+        drop(permit);
+
+        let timed_out = || io::Error::other("timed out waiting for the startup message");
+        let (outcome, client_address) = result.unwrap_or_else(|_| Err(timed_out()))?;
+        Ok(CompletedHandshake { outcome, client_address, channel_binding })
     }
 
     /// Returns the TLS acceptor for the next client, and the matching SCRAM channel binding data.
@@ -210,30 +245,23 @@ impl PostgresAcceptor {
         &self,
         mut stream: ClientStream,
         startup: StartupMessage,
-        origin: Box<BoundOrigin>,
-        mut login: LoginTrace,
+        bound_origin: Box<BoundOrigin>,
+        mut trace: LoginTrace,
     ) -> Option<(Box<PostgresTask>, RecordedSession)> {
         let (client, registered) =
-            self.admit_or_refuse(&mut stream, &startup, &origin, &mut login).await?;
-        let AdmittedClient {
-            gate,
-            database,
-            login: admitted,
-            link,
-            main_login,
-            greeting: server_greeting,
-            profile,
-            terms,
-        } = client;
+            self.admit_or_refuse(&mut stream, &startup, &bound_origin, &mut trace).await?;
+        let AdmittedClient { gate, database, admitted, link, main_login, greeting, profile, terms } =
+            client;
+        let (origin, _) = *bound_origin;
 
         // Tell the client that its login has succeeded.
-        let greeting = greeting::encode_login_success_messages(
-            &server_greeting.parameters,
+        let success_messages = greeting::encode_login_success_messages(
+            &greeting.parameters,
             registered.registration.process_id,
             &registered.cancel_key,
             &terms.notices,
         );
-        stream.write_all(&greeting).await.ok()?;
+        stream.write_all(&success_messages).await.ok()?;
         stream.flush().await.ok()?;
 
         // Record the start of the session.
@@ -241,22 +269,15 @@ impl PostgresAcceptor {
             profile: &profile,
             terms: &terms,
             epoch: gate.state().config.epoch,
-            tls: origin.0.is_tls,
-            channel: origin.0.channel,
+            tls: origin.is_tls,
+            channel: origin.channel,
         };
         let (recorded, supervisor) =
-            self.shared.login.open_session(admitted, registered, opening, &mut login);
+            self.shared.login.open_session(admitted, registered, opening, &mut trace);
 
         // Set up the protocol state from what the login has established.
-        let encoding = client_encoding(&server_greeting.parameters);
-        let login_kind = gate.login_kind();
-        let mut session = match &link {
-            UpstreamLink::Own { .. } => Session::new(gate, profile, encoding),
-            UpstreamLink::Shared(_) => Session::pooled(gate, profile, encoding),
-        };
-        writ_edge_postgres::login_change::set_initial_login(&mut session, login_kind);
-
-        if let Some(id) = origin.0.script {
+        let mut session = Self::new_session(gate, profile, &link, &greeting);
+        if let Some(id) = origin.script {
             session.start_script(id);
         }
         if let Ok(parameters) = ClientParameters::read(&startup) {
@@ -267,6 +288,23 @@ impl PostgresAcceptor {
 
         let parts = PostgresTaskParts { session, client: stream, link, main_login, database };
         Some((PostgresTask::new(parts, supervisor), recorded))
+    }
+
+    /// Creates the protocol state of a session that reaches its database through `link`.
+    fn new_session(
+        gate: PolicyGate,
+        profile: SessionProfile,
+        link: &UpstreamLink,
+        greeting: &ServerGreeting,
+    ) -> Session<PolicyGate> {
+        let encoding = client_encoding(&greeting.parameters);
+        let login_kind = gate.login_kind();
+        let mut session = match link {
+            UpstreamLink::Own { .. } => Session::new(gate, profile, encoding),
+            UpstreamLink::Shared(_) => Session::pooled(gate, profile, encoding),
+        };
+        writ_edge_postgres::login_change::set_initial_login(&mut session, login_kind);
+        session
     }
 
     /// Admits the client and registers its session, or tells the client why not.
@@ -281,7 +319,7 @@ impl PostgresAcceptor {
         let registered = admitted.and_then(|client| {
             let key_bytes = startup.cancel_key_bytes();
             let entered =
-                self.shared.login.register_session(&client.login, &client.profile, key_bytes)?;
+                self.shared.login.register_session(&client.admitted, &client.profile, key_bytes)?;
             Ok((client, entered))
         });
 
@@ -342,85 +380,113 @@ impl PostgresAcceptor {
         stream: &mut ClientStream,
         startup: &StartupMessage,
         bound_origin: &BoundOrigin,
-        login: &mut LoginTrace,
+        trace: &mut LoginTrace,
     ) -> Result<AdmittedClient, ClientRefusal> {
-        let admitted = self.authenticate_and_admit(stream, startup, bound_origin, login).await?;
-        let origin = &bound_origin.0;
-        let identity = &admitted.identity;
-        let principal = identity.principal().clone();
-        let served = downcast_database::<PostgresDatabase>(&admitted.database)?;
+        let admitted = self.authenticate_and_admit(stream, startup, bound_origin, trace).await?;
+        let (origin, _) = bound_origin;
+        let database = downcast_database::<PostgresDatabase>(&admitted.database)?;
+        let client =
+            AuthenticatedClient { identity: &admitted.identity, origin, database: &database };
 
-        // Check the client's startup parameters, and ask the policy whether it may connect.
-        let mut requested = ClientParameters::read(startup)?;
+        // Ask the policy whether the client may connect with the parameters that it has requested.
+        let requested = ClientParameters::read(startup)?;
         let application = requested.application_name();
-        let client = origin.describe_client(identity, &application);
-        let now = (self.shared.login.services.clock)();
-        let source = Arc::clone(&served) as Arc<dyn DatabaseStateSource>;
-        let connected = PolicyGate::connect(source, client, SessionNames::default(), now);
-        let mut gate = connected.map_err(|denial| {
+        let sets_search_path = requested.sets_search_path();
+        let mut gate = self.authorize_client(&client, &requested)?;
+        let deployment =
+            self.shared.login.begin_deployment(client.identity, &admitted.database).await?;
+        let terms = gate.session_limits_and_notices();
+
+        // Connect to the database. Deployments and scripts always get a connection of their own.
+        let is_pooled =
+            deployment.is_none() && origin.script.is_none() && database.pool().is_some();
+        let parameters =
+            self.prepare_upstream_login(&client, &mut gate, requested, &terms, is_pooled);
+        let main_login = Self::main_login_link_for_writer(&gate, &parameters);
+        let (link, greeting) = client.connect_unless_gone(stream, is_pooled, parameters).await?;
+        if let Some(deployment) = deployment {
+            Self::track_deployment_session(&deployment, &link, &mut gate);
+        }
+        trace.finish_step(LoginTraceStep::Connection);
+
+        // An intermediary could have changed the role, so check the one that the server reports.
+        let database_role = greeting.names.role.clone();
+        backend::verify_server_reported_role(&gate, &database_role, &database)?;
+        gate.set_initial_name_resolution(&greeting.names, sets_search_path);
+
+        let profile = admitted.session_profile(origin, gate.actor(), application, database_role);
+        Ok(AdmittedClient { gate, database, link, main_login, greeting, profile, terms, admitted })
+    }
+
+    /// Asks the policy whether the client may connect with the `requested` parameters. Returns the
+    /// gate that decides its statements.
+    fn authorize_client(
+        &self,
+        client: &AuthenticatedClient<'_>,
+        requested: &ClientParameters,
+    ) -> Result<PolicyGate, ClientRefusal> {
+        let login = &self.shared.login;
+        let description =
+            client.origin.describe_client(client.identity, &requested.application_name());
+        let now = (login.services.clock)();
+        let source = Arc::clone(client.database) as Arc<dyn DatabaseStateSource>;
+        let connected = PolicyGate::connect(source, description, SessionNames::default(), now);
+        let gate = connected.map_err(|denial| {
             ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step)
         })?;
+
         requested.refuse_extension_settings(gate.catalog())?;
+        Ok(gate)
+    }
 
-        // Deployments and scripts always get a connection of their own.
-        let session = origin.session.clone();
-        let deployment = self.shared.login.begin_deployment(identity, &admitted.database).await?;
-        let is_pooled = deployment.is_none() && origin.script.is_none() && served.pool().is_some();
+    /// Returns the startup parameters for the session's database connection. Also gives the gate
+    /// the connection's label, and a way to recognize the principal's other sessions.
+    fn prepare_upstream_login(
+        &self,
+        client: &AuthenticatedClient<'_>,
+        gate: &mut PolicyGate,
+        mut requested: ClientParameters,
+        terms: &SessionTerms,
+        is_pooled: bool,
+    ) -> Vec<(String, String)> {
         // A pooled connection belongs to no single session, so it carries no session id.
-        let session_id = if is_pooled { None } else { Some(&session) };
-        let label = served.database().label.label_for(&principal, session_id);
+        let principal = client.identity.principal();
+        let session_id = if is_pooled { None } else { Some(&client.origin.session) };
+        let label = client.database.database().label.label_for(principal, session_id);
 
-        // Build the startup parameters for the database.
-        let sets_search_path = requested.sets_search_path();
-        let terms = gate.session_limits_and_notices();
         if let Some(max) = terms.lock_timeout {
             requested.cap_lock_timeout(max);
         }
-        let mut parameters = requested.into_upstream_parameters(
-            &principal,
-            session_id,
-            label.as_ref(),
-            gate.is_read_only(),
-        );
-        parameters.extend(backend::principal_startup_parameters(&gate, &self.shared.mask_key));
-
-        // A session of the writer role also gets a way to reach the main login.
-        let is_writer = gate.login_kind() == LoginKind::Writer;
-        let main_login =
-            is_writer.then(|| MainLoginLink::new(backend::main_login_parameters(&parameters)));
+        let is_read_only = gate.is_read_only();
+        let mut parameters =
+            requested.into_upstream_parameters(principal, session_id, label.as_ref(), is_read_only);
+        parameters.extend(backend::principal_startup_parameters(gate, &self.shared.mask_key));
 
         let ownership_check = self.shared.login.sessions.session_ownership_check(principal.clone());
         gate.set_session_ownership_check(ownership_check);
         gate.set_application_name_label(label);
+        parameters
+    }
 
-        // Connect to the database, but stop waiting if the client disconnects.
-        let (link, greeting) = tokio::select! {
-            biased;
-            linked = backend::open_upstream_link(&served, &principal, is_pooled, parameters) => linked?,
-            () = stream.wait_closed() => return Err(client_gone_refusal()),
-        };
-        // A deployment keeps track of its connections and of the columns that they use.
-        if let (Some(deployment), UpstreamLink::Own { cancel_key, .. }) = (deployment, &link) {
+    /// Returns the link through which a session of the writer role reaches the main login.
+    fn main_login_link_for_writer(
+        gate: &PolicyGate,
+        parameters: &[(String, String)],
+    ) -> Option<Box<MainLoginLink>> {
+        let is_writer = gate.login_kind() == LoginKind::Writer;
+        is_writer.then(|| MainLoginLink::new(backend::main_login_parameters(parameters)))
+    }
+
+    /// Lets a deployment keep track of a session's connection, and of the columns that it uses.
+    fn track_deployment_session(
+        deployment: &FollowedDeployment,
+        link: &UpstreamLink,
+        gate: &mut PolicyGate,
+    ) {
+        if let UpstreamLink::Own { cancel_key, .. } = link {
             deployment.connections.add(cancel_key.process_id);
             gate.track_used_columns(Arc::clone(&deployment.used_columns));
         }
-        login.finish_step(LoginTraceStep::Connection);
-
-        // An intermediary could have changed the role, so check the one that the server reports.
-        let database_role = greeting.names.role.clone();
-        backend::verify_server_reported_role(&gate, &database_role, &served)?;
-        gate.set_initial_name_resolution(&greeting.names, sets_search_path);
-        let profile = admitted.session_profile(origin, gate.actor(), application, database_role);
-        Ok(AdmittedClient {
-            gate,
-            database: served,
-            login: admitted,
-            link,
-            main_login,
-            greeting,
-            profile,
-            terms,
-        })
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio_util::sync::CancellationToken;
+use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_edge_postgres::wire::write::framed;
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::sqlstate;
@@ -80,40 +81,9 @@ impl PostgresAcceptor {
         handshake: ScriptHandshake,
     ) -> Option<(ScriptConnection, TokenCaller, v1::QueryScript)> {
         let ScriptHandshake { mut stream, startup, address } = handshake;
-        let login = async {
-            let is_plaintext = matches!(stream, ClientStream::Plain(_));
-            if is_plaintext && !self.shared.transport.plaintext {
-                return Err(tls_required_refusal());
-            }
-            let permit = self.shared.login.reserve_session_permit()?;
-
-            // A script client always logs in with a token.
-            let user = startup.get("user").unwrap_or_default();
-            let config = || self.shared.login.databases.config();
-            let (token, verified) = authenticate_with_token(
-                &self.shared.authenticator,
-                &mut stream,
-                user,
-                &config,
-                address.ip(),
-            )
-            .await?;
-            let database = startup.get("database").unwrap_or_default().to_owned();
-            let caller =
-                TokenCaller { token, verified, address, is_tls: stream.is_tls(), database };
-
-            let script = read_script(&mut stream).await.map_err(|error| {
-                let reason = format!("could not read the script: {error}");
-                ClientRefusal::new(
-                    sqlstate::PROTOCOL_VIOLATION,
-                    reason,
-                    "send it with `writ approvals request`",
-                )
-            })?;
-            Ok((permit, caller, script))
-        };
 
         // One timeout covers both the login and the transfer of the script.
+        let login = self.log_in_and_read_script(&mut stream, &startup, address);
         let outcome = tokio::time::timeout(self.shared.login.limits.login_timeout(), login).await;
         match outcome.unwrap_or_else(|_| Err(authentication_timeout_refusal())) {
             Ok((permit, caller, script)) => {
@@ -124,6 +94,36 @@ impl PostgresAcceptor {
                 None
             }
         }
+    }
+
+    /// Reserves a place among the edge's sessions, authenticates the client, and reads its script.
+    async fn log_in_and_read_script(
+        &self,
+        stream: &mut ClientStream,
+        startup: &StartupMessage,
+        address: SocketAddr,
+    ) -> Result<(OwnedSemaphorePermit, TokenCaller, v1::QueryScript), ClientRefusal> {
+        let is_plaintext = matches!(stream, ClientStream::Plain(_));
+        if is_plaintext && !self.shared.transport.plaintext {
+            return Err(tls_required_refusal());
+        }
+        let permit = self.shared.login.reserve_session_permit()?;
+
+        // A script client always logs in with a token.
+        let authenticator = &self.shared.authenticator;
+        let user = startup.get("user").unwrap_or_default();
+        let config = || self.shared.login.databases.config();
+        let (token, verified) =
+            authenticate_with_token(authenticator, stream, user, &config, address.ip()).await?;
+        let database = startup.get("database").unwrap_or_default().to_owned();
+        let caller = TokenCaller { token, verified, address, is_tls: stream.is_tls(), database };
+
+        let script = read_script(stream).await.map_err(|error| {
+            let reason = format!("could not read the script: {error}");
+            let hint = "send it with `writ approvals request`";
+            ClientRefusal::new(sqlstate::PROTOCOL_VIOLATION, reason, hint)
+        })?;
+        Ok((permit, caller, script))
     }
 }
 

@@ -41,24 +41,40 @@ pub(super) async fn read_catalog(
     built_ins: Option<BuiltInObjects>,
 ) -> Result<ParsedCatalog, PostgresReadError> {
     // If some definitions were unreadable last time, leave out the locked ones from the start.
-    let mut left_out = DefinitionOids::default();
-    if !unread.is_empty() {
-        left_out = query_locked_definitions(upstream).await?;
-    }
+    let left_out = if unread.is_empty() {
+        DefinitionOids::default()
+    } else {
+        query_locked_definitions(upstream).await?
+    };
+    let omits_built_ins = built_ins.is_some();
+    let json = query_catalog_json(upstream, left_out, omits_built_ins).await?;
 
-    // Each retry also leaves out the definitions that are locked by then. The last attempt leaves
-    // out all definitions.
+    // A large catalog has megabytes of JSON, so it is not parsed on a thread that serves clients.
+    let parsing = tokio::task::spawn_blocking(move || {
+        parse_catalog_with_built_ins(&json, before.as_deref(), built_ins.unwrap_or_default())
+    });
+    let parsed = parsing.await.map_err(|_| PostgresReadError::Shape)?;
+    Ok(parsed?)
+}
+
+/// Queries the catalog as JSON, without the definitions in `left_out`. Each retry also leaves out
+/// the definitions that are locked by then. The last attempt leaves out all definitions.
+async fn query_catalog_json(
+    upstream: &mut UpstreamConnection,
+    mut left_out: DefinitionOids,
+    omits_built_ins: bool,
+) -> Result<String, PostgresReadError> {
     let mut tries = 0;
-    let json = loop {
+    loop {
         let is_last_attempt = tries >= READ_ATTEMPTS_MAX;
         let omitted = if is_last_attempt { None } else { Some(&left_out) };
         let mut query = catalog_query_without(omitted);
-        if built_ins.is_some() {
+        if omits_built_ins {
             query = BuiltInObjects::omit_from_query(&query).into();
         }
 
         match run_query(upstream, &query).await {
-            Ok(rows) => break expect_single_text_value(rows)?,
+            Ok(rows) => return expect_single_text_value(rows),
             // An object that a definition references is locked, or was dropped concurrently.
             Err(PostgresReadError::Query(error))
                 if !is_last_attempt && error.connection_is_usable() =>
@@ -71,14 +87,7 @@ pub(super) async fn read_catalog(
             }
             Err(error) => return Err(error),
         }
-    };
-
-    // A large catalog has megabytes of JSON, so it is not parsed on a thread that serves clients.
-    let parsing = tokio::task::spawn_blocking(move || {
-        parse_catalog_with_built_ins(&json, before.as_deref(), built_ins.unwrap_or_default())
-    });
-    let parsed = parsing.await.map_err(|_| PostgresReadError::Shape)?;
-    Ok(parsed?)
+    }
 }
 
 /// Returns the definitions that reference objects locked by other sessions.

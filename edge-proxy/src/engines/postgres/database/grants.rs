@@ -117,56 +117,72 @@ impl GrantKeeper {
             return None;
         }
 
-        // An earlier attempt has succeeded once its repair is no longer needed.
         let needed = needed_privilege_repairs(state).await;
-        let needed_keys: BTreeSet<_> =
-            needed.iter().map(|(kind, repair)| (*kind, repair.oid)).collect();
-        for (key, attempt) in &mut self.attempts {
-            if !needed_keys.contains(key) {
-                attempt.has_succeeded = true;
-            }
-        }
+        self.update_earlier_attempts(&needed);
+        let excess = self.find_unremoved_dangerous_privileges(&needed);
 
-        // Choose the repairs to run now.
-        let mut outcome = RepairOutcome::default();
-        let mut due = Repairs::new();
-        for (kind, repair) in needed {
-            let key = (kind, repair.oid);
-            if let Some(attempt) = self.attempts.get(&key)
-                && attempt.sql == repair.sql
-            {
-                // Report a dangerous privilege that the same repair has failed to remove.
-                if repair.is_dangerous && !attempt.has_succeeded {
-                    outcome.excess.insert(key);
-                }
-
-                // A repair is repeated only after a cooldown, unless a revoked privilege is back.
-                let is_granted_again = attempt.has_succeeded && repair.revokes;
-                if attempt.at.elapsed() < REPAIR_COOLDOWN && !is_granted_again {
-                    continue;
-                }
-            }
-            if is_current || repair.is_new {
-                due.push((kind, repair));
-            }
-        }
-
-        // Forget an attempt once its repair is no longer needed and its cooldown has passed.
-        self.attempts.retain(|key, attempt| {
-            needed_keys.contains(key) || attempt.at.elapsed() < REPAIR_COOLDOWN
-        });
+        let due: Repairs = needed
+            .into_iter()
+            .filter(|(kind, repair)| !self.is_cooling_down(*kind, repair))
+            .filter(|(_, repair)| is_current || repair.is_new)
+            .collect();
         let is_settled = due.is_empty() && is_current;
         self.settled_state = if is_settled { Some(Arc::clone(state)) } else { None };
+        if due.is_empty() {
+            return Some(RepairOutcome { has_run: false, excess });
+        }
 
-        if !due.is_empty() {
-            match self.run_privilege_repairs(target, due).await {
-                Ok(has_run) => outcome.has_run = has_run,
-                Err(error) => {
-                    tracing::warn!(database = %target.database.name, %error, "could not update the privileges of a role")
-                }
+        let has_run = self.run_privilege_repairs(target, due).await.unwrap_or_else(|error| {
+            tracing::warn!(database = %target.database.name, %error, "could not update the privileges of a role");
+            false
+        });
+        Some(RepairOutcome { has_run, excess })
+    }
+
+    /// Marks each attempt whose repair is no longer `needed` as successful, and forgets it once its
+    /// cooldown has passed.
+    fn update_earlier_attempts(&mut self, needed: &[(LoginKind, RelationRepair)]) {
+        let needed_keys: BTreeSet<_> =
+            needed.iter().map(|(kind, repair)| (*kind, repair.oid)).collect();
+        self.attempts.retain(|key, attempt| {
+            if needed_keys.contains(key) {
+                return true;
+            }
+            attempt.has_succeeded = true;
+            attempt.at.elapsed() < REPAIR_COOLDOWN
+        });
+    }
+
+    /// Returns the role and the relation of each dangerous privilege that the same repair has
+    /// already failed to remove.
+    fn find_unremoved_dangerous_privileges(
+        &self,
+        needed: &[(LoginKind, RelationRepair)],
+    ) -> BTreeSet<(LoginKind, u32)> {
+        let mut unremoved = BTreeSet::new();
+        for (kind, repair) in needed {
+            if let Some(attempt) = self.earlier_attempt_of(*kind, repair)
+                && repair.is_dangerous
+                && !attempt.has_succeeded
+            {
+                unremoved.insert((*kind, repair.oid));
             }
         }
-        Some(outcome)
+        unremoved
+    }
+
+    /// Returns true if `repair` ran too recently to be repeated. The cooldown does not apply if a
+    /// revoked privilege has been granted again.
+    fn is_cooling_down(&self, kind: LoginKind, repair: &RelationRepair) -> bool {
+        self.earlier_attempt_of(kind, repair).is_some_and(|attempt| {
+            let is_granted_again = attempt.has_succeeded && repair.revokes;
+            attempt.at.elapsed() < REPAIR_COOLDOWN && !is_granted_again
+        })
+    }
+
+    /// Returns the last attempt on the relation of `repair`, if it ran the same SQL.
+    fn earlier_attempt_of(&self, kind: LoginKind, repair: &RelationRepair) -> Option<&Attempt> {
+        self.attempts.get(&(kind, repair.oid)).filter(|attempt| attempt.sql == repair.sql)
     }
 
     /// Returns true if the last state that left nothing to repair is equivalent to `state`.

@@ -21,55 +21,79 @@ pub async fn set_up_roles(
     script: &str,
     logins: &[&LimitedLogin],
 ) -> Result<(), RoleSetupError> {
-    const INSUFFICIENT_PRIVILEGE: &str = "42501";
-
-    let failed = |error: PostgresReadError| RoleSetupError::Failed(error.to_string());
     let roles: Vec<Database> = logins.iter().map(|login| admin.with_login(login)).collect();
+    let sql = build_setup_sql(script, &roles, credentials)
+        .await
+        .map_err(|error| RoleSetupError::Failed(error.to_string()))?;
+    run_setup_sql(ConnectTarget { database: admin, credentials }, &sql).await?;
+    check_roles_can_log_in(&roles, credentials).await
+}
 
-    // Build the script twice: with hashed passwords, and with the passwords themselves.
+/// The SQL that sets up the roles, in two forms.
+struct SetupSql {
+    with_hashed_passwords: String,
+    with_plain_passwords: String,
+}
+
+/// Appends to `script` the statements that let each of the `roles` log in.
+async fn build_setup_sql(
+    script: &str,
+    roles: &[Database],
+    credentials: &CredentialSources,
+) -> Result<SetupSql, PostgresReadError> {
     let common_sql = format!(
         "SET default_transaction_read_only = off; SET lock_timeout = '30s'; COMMIT; {script}"
     );
-    let mut sql = common_sql.clone();
-    let mut plain_sql = common_sql;
-    for database in &roles {
+    let mut sql =
+        SetupSql { with_hashed_passwords: common_sql.clone(), with_plain_passwords: common_sql };
+    for database in roles {
         let [hashed, plain] =
-            enable_role_login_sql(ConnectTarget { database, credentials }).await.map_err(failed)?;
-        sql += &hashed;
-        plain_sql += &plain;
+            enable_role_login_sql(ConnectTarget { database, credentials }).await?;
+        sql.with_hashed_passwords += &hashed;
+        sql.with_plain_passwords += &plain;
     }
+    Ok(sql)
+}
 
-    let admin_target = ConnectTarget { database: admin, credentials };
-    let opened =
-        open_internal_connection(admin_target, &READER_CONNECT_LIMITS, SCRIPT_TIME_MAX).await;
-    let mut upstream = opened.map_err(failed)?;
+/// Runs the setup as the login of `admin`, with hashed passwords if the server accepts them.
+async fn run_setup_sql(admin: ConnectTarget<'_>, setup: &SetupSql) -> Result<(), RoleSetupError> {
+    const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
-    let mut outcome = upstream.query(&sql).await;
+    let opened = open_internal_connection(admin, &READER_CONNECT_LIMITS, SCRIPT_TIME_MAX).await;
+    let mut upstream = opened.map_err(|error| RoleSetupError::Failed(error.to_string()))?;
+    let mut sql = &setup.with_hashed_passwords;
+    let mut outcome = upstream.query(sql).await;
+
     // Neon accepts no hashed password. Only a verified server gets the password itself.
-    if admin.tls == UpstreamTls::VerifyFull && is_server_error_with(&outcome, "plaintext passwords")
-    {
+    let is_verified = admin.database.tls == UpstreamTls::VerifyFull;
+    if is_verified && is_server_error_with(&outcome, "plaintext passwords") {
         let _ = upstream.query("ROLLBACK").await;
-        sql = plain_sql;
-        outcome = upstream.query(&sql).await;
+        sql = &setup.with_plain_passwords;
+        outcome = upstream.query(sql).await;
     }
 
     // Retry once if an edge was correcting the same privileges at that moment.
     if is_server_error_with(&outcome, "concurrently") {
         let _ = upstream.query("ROLLBACK").await;
-        outcome = upstream.query(&sql).await;
+        outcome = upstream.query(sql).await;
     }
 
     upstream.close().await;
     match outcome {
-        Ok(_) => {}
+        Ok(_) => Ok(()),
         Err(QueryError::Server(error)) if error.sqlstate == INSUFFICIENT_PRIVILEGE => {
-            return Err(RoleSetupError::NotPermitted(error.message));
+            Err(RoleSetupError::NotPermitted(error.message))
         }
-        Err(error) => return Err(RoleSetupError::Failed(error.to_string())),
+        Err(error) => Err(RoleSetupError::Failed(error.to_string())),
     }
+}
 
-    // The server's pg_hba.conf may still reject a role, so try each login.
-    for database in &roles {
+/// Tries the login of each role, because the server's pg_hba.conf may still reject it.
+async fn check_roles_can_log_in(
+    roles: &[Database],
+    credentials: &CredentialSources,
+) -> Result<(), RoleSetupError> {
+    for database in roles {
         let target = ConnectTarget { database, credentials };
         match open_internal_connection(target, &READER_CONNECT_LIMITS, SCRIPT_TIME_MAX).await {
             Ok(connection) => connection.close().await,

@@ -26,23 +26,41 @@ pub(crate) async fn connect(
     served: &DatabaseHandle,
     parameters: &[(String, String)],
 ) -> Result<(UpstreamConnection, SessionNames), ClientRefusal> {
-    // The client is told only that the database is unreachable. The reason goes to the log.
-    let database_name = served.database().name.as_str();
-    let failed = |reason: String| {
-        tracing::warn!(database = database_name, %reason, "could not connect a session to the database");
-        unreachable_refusal(database_name)
-    };
-
     // Log in with the login that the parameters select.
     let login = requested_login(parameters);
     let target = served
         .connect_target_for_login(login)
         .ok_or_else(|| unusable_role_refusal(served, login, "is not configured"))?;
-    let sets_role = parameters.iter().any(|(name, _)| name == ROLE_PARAMETER);
     let connected = connect_upstream(target, parameters, &ConnectLimits::default()).await;
-    let mut upstream = connected.map_err(|error| match error {
+    let mut upstream =
+        connected.map_err(|error| connect_error_refusal(served, login, parameters, error))?;
+
+    // A limited role is used only if it has no fault that would expose masked columns.
+    if login != LoginKind::Main {
+        check_session_user(served, login, target, &upstream.parameters)?;
+        if let Some(fault) = query_first_role_fault(served, &mut upstream).await? {
+            let (description, _) = fault.description_and_remedy();
+            upstream.close().await;
+            let reason = format!("{description}, so it would not protect masked columns");
+            return Err(unusable_role_refusal(served, login, &reason));
+        }
+    }
+
+    let names = query_name_resolution(served, &mut upstream).await?;
+    Ok((upstream, names))
+}
+
+/// Returns the refusal for a connection attempt with these startup `parameters` that has failed.
+fn connect_error_refusal(
+    served: &DatabaseHandle,
+    login: LoginKind,
+    parameters: &[(String, String)],
+    error: ConnectError,
+) -> ClientRefusal {
+    let sets_role = parameters.iter().any(|(name, _)| name == ROLE_PARAMETER);
+    match error {
         ConnectError::Server(server) if sets_role => {
-            set_role_failed_refusal(database_name, &server.to_string())
+            set_role_failed_refusal(served.database().name.as_str(), &server.to_string())
         }
         // SQLSTATE class 22 means that the value of a client's startup parameter is invalid.
         ConnectError::Server(server) if server.sqlstate.starts_with("22") => {
@@ -52,35 +70,51 @@ pub(crate) async fn connect(
         error if login != LoginKind::Main && affects_all_servers(&error) => {
             login_failed_refusal(served, login, &error.to_string())
         }
-        other => failed(other.to_string()),
-    })?;
-
-    if login != LoginKind::Main {
-        check_session_user(served, login, target, &upstream.parameters)?;
-
-        // A limited role is used only if it has no fault that would expose masked columns.
-        let faults = upstream
-            .query(&role_faults_query())
-            .await
-            .map_err(|error| failed(error.to_string()))?;
-        if let Some([Some(kind), Some(object)]) = faults.first().map(Vec::as_slice) {
-            let kind = String::from_utf8_lossy(kind).into_owned();
-            let object = String::from_utf8_lossy(object).into_owned();
-            let (description, _) = RoleFault { kind, object }.description_and_remedy();
-            upstream.close().await;
-
-            let reason = format!("{description}, so it would not protect masked columns");
-            return Err(unusable_role_refusal(served, login, &reason));
-        }
+        other => log_and_refuse(served, &other),
     }
+}
 
-    // Ask the server how it resolves names in this session.
-    let rows =
-        upstream.query(NAME_RESOLUTION_QUERY).await.map_err(|error| failed(error.to_string()))?;
-    let row = rows.first().ok_or_else(|| failed("the search path query returned no row".into()))?;
+/// Returns the first fault of the connection's role, if it has any.
+async fn query_first_role_fault(
+    served: &DatabaseHandle,
+    upstream: &mut UpstreamConnection,
+) -> Result<Option<RoleFault>, ClientRefusal> {
+    let faults = upstream
+        .query(&role_faults_query())
+        .await
+        .map_err(|error| log_and_refuse(served, &error))?;
+    let Some([Some(kind), Some(object)]) = faults.first().map(Vec::as_slice) else {
+        return Ok(None);
+    };
+
+    let kind = String::from_utf8_lossy(kind).into_owned();
+    let object = String::from_utf8_lossy(object).into_owned();
+    Ok(Some(RoleFault { kind, object }))
+}
+
+/// Asks the server how it resolves names in this session.
+async fn query_name_resolution(
+    served: &DatabaseHandle,
+    upstream: &mut UpstreamConnection,
+) -> Result<SessionNames, ClientRefusal> {
+    let rows = upstream
+        .query(NAME_RESOLUTION_QUERY)
+        .await
+        .map_err(|error| log_and_refuse(served, &error))?;
+    let row = rows
+        .first()
+        .ok_or_else(|| log_and_refuse(served, &"the search path query returned no row"))?;
     let columns: Vec<Option<&[u8]>> = row.iter().map(Option::as_deref).collect();
-    let names = parse_name_resolution_row(&columns).map_err(|error| failed(error.to_string()))?;
-    Ok((upstream, names.into()))
+    let names =
+        parse_name_resolution_row(&columns).map_err(|error| log_and_refuse(served, &error))?;
+    Ok(names.into())
+}
+
+/// Logs `reason`, and returns a refusal that says only that the database is unreachable.
+fn log_and_refuse(served: &DatabaseHandle, reason: &dyn std::fmt::Display) -> ClientRefusal {
+    let database_name = served.database().name.as_str();
+    tracing::warn!(database = database_name, %reason, "could not connect a session to the database");
+    unreachable_refusal(database_name)
 }
 
 /// Checks that the server's `reported` parameters name the configured user of a limited login.

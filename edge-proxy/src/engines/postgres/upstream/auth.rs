@@ -81,28 +81,7 @@ async fn authenticate_scram(
     let unproven_server_error = |_| {
         auth_refused_error(database, "the server's SCRAM response does not prove that it knows the password; check the credential and that this is the right server".to_owned())
     };
-
-    // Bind the exchange to the server's certificate if both sides can. Otherwise, tell the server
-    // whether binding was possible, so that it can detect a downgrade.
-    let offers = |name: &str| mechanisms.iter().any(|mechanism| mechanism == name);
-    let certificate_hash = match &upstream.stream {
-        UpstreamStream::Tls(stream) => tls::server_channel_binding(stream),
-        UpstreamStream::Plain(_) | UpstreamStream::Local(..) => None,
-    };
-    let (mechanism, binding) = match certificate_hash {
-        Some(hash) if offers(SCRAM_PLUS) => {
-            (SCRAM_PLUS, ChannelBinding::tls_server_end_point(hash))
-        }
-        Some(_) => (SCRAM, ChannelBinding::unrequested()),
-        None => (SCRAM, ChannelBinding::unsupported()),
-    };
-
-    if !offers(mechanism) {
-        let reason = format!(
-            "the server offers {mechanisms:?} but not {SCRAM}; set password_encryption to scram-sha-256 on the server and reset the role's password"
-        );
-        return Err(auth_refused_error(database, reason));
-    }
+    let (mechanism, binding) = choose_scram_mechanism(&upstream.stream, database, mechanisms)?;
 
     // Send the client-first message.
     let password = used.password(target).await?;
@@ -129,6 +108,37 @@ async fn authenticate_scram(
         ServerAuthRequest::Nothing => Ok(()),
         _ => Err(unexpected_message_error(b'R')),
     }
+}
+
+/// Chooses one of the server's `mechanisms`, and the channel binding to use with it.
+fn choose_scram_mechanism(
+    stream: &UpstreamStream,
+    database: &Database,
+    mechanisms: &[String],
+) -> Result<(&'static str, ChannelBinding), ConnectError> {
+    let offers = |name: &str| mechanisms.iter().any(|mechanism| mechanism == name);
+    let certificate_hash = match stream {
+        UpstreamStream::Tls(stream) => tls::server_channel_binding(stream),
+        UpstreamStream::Plain(_) | UpstreamStream::Local(..) => None,
+    };
+
+    // Bind the exchange to the server's certificate if both sides can. Otherwise, tell the server
+    // whether binding was possible, so that it can detect a downgrade.
+    let (mechanism, binding) = match certificate_hash {
+        Some(hash) if offers(SCRAM_PLUS) => {
+            (SCRAM_PLUS, ChannelBinding::tls_server_end_point(hash))
+        }
+        Some(_) => (SCRAM, ChannelBinding::unrequested()),
+        None => (SCRAM, ChannelBinding::unsupported()),
+    };
+
+    if !offers(mechanism) {
+        let reason = format!(
+            "the server offers {mechanisms:?} but not {SCRAM}; set password_encryption to scram-sha-256 on the server and reset the role's password"
+        );
+        return Err(auth_refused_error(database, reason));
+    }
+    Ok((mechanism, binding))
 }
 
 /// Sends a PasswordMessage, SASLInitialResponse or SASLResponse: all have the tag `p`.

@@ -118,50 +118,58 @@ fn login_from_response(
     status: StatusCode,
     answer: &serde_json::Value,
 ) -> StoreAnswer {
-    let refused = |reason: String| Err(StoreError::Refused(reason));
-    match status {
-        StatusCode::OK => {}
-        StatusCode::FORBIDDEN => {
-            return refused("denied the token access to this path; renew the token, or give it a policy for the path".into());
-        }
-        StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST => {
-            return refused("has no such secret, or its version was deleted".into());
-        }
-        status if status.is_redirection() => {
-            return refused("returned a redirection, which is not followed; set vault_address to the active node".into());
-        }
-        // Vault is sealed, in standby or overloaded.
-        status => return Err(StoreError::Unavailable(format!("returned {status}"))),
-    }
-
-    if !answer["data"].is_object() {
+    check_response_status(status)?;
+    let data = &answer["data"];
+    if !data.is_object() {
         return Err(StoreError::Unavailable(
             "did not return a KV version 2 secret or a static role".into(),
         ));
     }
 
-    let data = &answer["data"];
-
-    // A static role has its fields directly in `data`. A KV secret has them one level deeper.
-    let is_static_role = reference.is_static_role();
-    let fields = if is_static_role { data } else { &data["data"] };
-    let username = if is_static_role { data["username"].as_str() } else { None };
-
-    let lifetime = if is_static_role {
+    if reference.is_static_role() {
         // A static role has no lease. Its `ttl` is the time until the next rotation.
-        let seconds = data["ttl"].as_u64().unwrap_or(0);
-        SecretLifetime::Rotates(Duration::from_secs(seconds))
-    } else {
-        match answer["lease_duration"].as_u64() {
-            None | Some(0) => SecretLifetime::Unlimited,
-            Some(seconds) => SecretLifetime::Expires(Duration::from_secs(seconds)),
-        }
-    };
+        let password = password_from_fields(reference, data)?;
+        let until_rotation = Duration::from_secs(data["ttl"].as_u64().unwrap_or(0));
+        let login = StoredLogin::new(data["username"].as_str(), password);
+        return Ok((login, SecretLifetime::Rotates(until_rotation)));
+    }
 
-    match fields[reference.field()].as_str() {
-        Some(password) if !password.is_empty() => {
-            Ok((StoredLogin::new(username, password), lifetime))
+    // A KV secret has its fields one level deeper.
+    let password = password_from_fields(reference, &data["data"])?;
+    let lifetime = match answer["lease_duration"].as_u64() {
+        None | Some(0) => SecretLifetime::Unlimited,
+        Some(seconds) => SecretLifetime::Expires(Duration::from_secs(seconds)),
+    };
+    Ok((StoredLogin::new(None, password), lifetime))
+}
+
+/// Converts each HTTP status from Vault except OK into an error for the operator.
+fn check_response_status(status: StatusCode) -> Result<(), StoreError> {
+    let reason = match status {
+        StatusCode::OK => return Ok(()),
+        StatusCode::FORBIDDEN => {
+            "denied the token access to this path; renew the token, or give it a policy for the path"
         }
+        StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST => {
+            "has no such secret, or its version was deleted"
+        }
+        status if status.is_redirection() => {
+            "returned a redirection, which is not followed; set vault_address to the active node"
+        }
+        // Vault is sealed, in standby or overloaded.
+        status => return Err(StoreError::Unavailable(format!("returned {status}"))),
+    };
+    Err(StoreError::Refused(reason.into()))
+}
+
+/// Returns the password from the field of a secret that `reference` names.
+fn password_from_fields<'a>(
+    reference: &VaultRef,
+    fields: &'a serde_json::Value,
+) -> Result<&'a str, StoreError> {
+    let refused = |reason: String| Err(StoreError::Refused(reason));
+    match fields[reference.field()].as_str() {
+        Some(password) if !password.is_empty() => Ok(password),
         _ if fields.is_null() => refused("has no such secret, or its version was deleted".into()),
         _ => refused(format!("has no string value in the secret's field {}", reference.field())),
     }

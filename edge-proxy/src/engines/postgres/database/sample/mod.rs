@@ -62,48 +62,68 @@ async fn read_sample(
     live_rows: u64,
     is_standby: bool,
 ) -> Result<(SampleOutcome, Vec<ResultRow>), PostgresReadError> {
-    // A large table is sampled across all its pages. If that times out or finds nothing, an empty
-    // clause reads its first rows instead.
     let tablesample = tablesample_clause(relation, live_rows);
-    let is_known_large = tablesample.is_some();
-    for clause in tablesample.into_iter().chain([String::new()]) {
-        let query = sample_query(relation, &clause);
-        let mut rows = match run_query(upstream, &query).await {
-            Ok(rows) => rows,
-            Err(PostgresReadError::Query(error)) if error.connection_is_usable() => {
-                let code = match &error {
-                    QueryError::Server(server_error) => server_error.sqlstate.as_str(),
-                    _ => "too large",
-                };
-                let outcome = match code {
-                    STATEMENT_TIMEOUT_SQLSTATE if !clause.is_empty() => continue,
-                    STATEMENT_TIMEOUT_SQLSTATE => SampleOutcome::Busy,
-                    LOCK_TIMEOUT_SQLSTATE => SampleOutcome::Locked,
-                    _ => SampleOutcome::Refused,
-                };
-                return Ok((outcome, Vec::new()));
-            }
-            Err(error) => return Err(error),
-        };
-        if rows.is_empty() {
-            continue;
-        }
-
-        // A full sample of a supposedly small table suggests that the server has lost its
-        // statistics. Count the rows, and start again if the table is in fact large.
-        let is_full_sample = rows.len() >= SAMPLE_ROWS_MAX as usize;
-        if is_full_sample && !is_known_large && relation.kind != RelationKind::ForeignTable {
-            let counted_rows = count_rows_up_to_limit(upstream, relation).await?;
-            if tablesample_clause(relation, counted_rows).is_some() {
-                return Box::pin(read_sample(upstream, relation, counted_rows, is_standby)).await;
-            }
-        }
-
-        sample_empty_columns(upstream, relation, live_rows, &mut rows).await?;
-        return Ok((SampleOutcome::Rows, rows));
+    let (outcome, mut rows) =
+        query_sample_or_first_rows(upstream, relation, tablesample.as_deref()).await?;
+    if outcome == SampleOutcome::Empty {
+        return Ok((empty_sample_outcome(relation, is_standby), rows));
+    }
+    if outcome != SampleOutcome::Rows {
+        return Ok((outcome, rows));
     }
 
-    Ok((empty_sample_outcome(relation, is_standby), Vec::new()))
+    // A full sample of a supposedly small table suggests that the server has lost its statistics.
+    // Count the rows, and start again if the table is in fact large.
+    let is_full_sample = rows.len() >= SAMPLE_ROWS_MAX as usize;
+    let is_known_large = tablesample.is_some();
+    if is_full_sample && !is_known_large && relation.kind != RelationKind::ForeignTable {
+        let counted_rows = count_rows_up_to_limit(upstream, relation).await?;
+        if tablesample_clause(relation, counted_rows).is_some() {
+            return Box::pin(read_sample(upstream, relation, counted_rows, is_standby)).await;
+        }
+    }
+
+    sample_empty_columns(upstream, relation, live_rows, &mut rows).await?;
+    Ok((SampleOutcome::Rows, rows))
+}
+
+/// Samples a table across all its pages if it has a `tablesample` clause. Without one, or if that
+/// query times out or finds nothing, reads the table's first rows.
+async fn query_sample_or_first_rows(
+    upstream: &mut UpstreamConnection,
+    relation: &Relation,
+    tablesample: Option<&str>,
+) -> Result<(SampleOutcome, Vec<ResultRow>), PostgresReadError> {
+    if let Some(clause) = tablesample {
+        let (outcome, rows) = run_sample_query(upstream, &sample_query(relation, clause)).await?;
+        if !matches!(outcome, SampleOutcome::Busy | SampleOutcome::Empty) {
+            return Ok((outcome, rows));
+        }
+    }
+    run_sample_query(upstream, &sample_query(relation, "")).await
+}
+
+/// Runs one sample query. An error that leaves the connection usable becomes the outcome.
+async fn run_sample_query(
+    upstream: &mut UpstreamConnection,
+    query: &str,
+) -> Result<(SampleOutcome, Vec<ResultRow>), PostgresReadError> {
+    let error = match run_query(upstream, query).await {
+        Ok(rows) if rows.is_empty() => return Ok((SampleOutcome::Empty, rows)),
+        Ok(rows) => return Ok((SampleOutcome::Rows, rows)),
+        Err(PostgresReadError::Query(error)) if error.connection_is_usable() => error,
+        Err(error) => return Err(error),
+    };
+
+    let outcome = match &error {
+        QueryError::Server(server_error) => match server_error.sqlstate.as_str() {
+            STATEMENT_TIMEOUT_SQLSTATE => SampleOutcome::Busy,
+            LOCK_TIMEOUT_SQLSTATE => SampleOutcome::Locked,
+            _ => SampleOutcome::Refused,
+        },
+        _ => SampleOutcome::Refused,
+    };
+    Ok((outcome, Vec::new()))
 }
 
 /// Counts a table's rows, up to a number that is enough to choose a sampling rate. A table that cannot be counted has that many.
