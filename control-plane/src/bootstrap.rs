@@ -48,31 +48,8 @@ pub(crate) async fn bootstrap(
     // A node that has just joined a cluster also has an empty log, but it is not the only node.
     let is_log_empty = leader.state().last.0 == 0;
     let is_first_start = is_log_empty && leader.cluster_view().borrow().is_single_node();
-    let first_login = if is_first_start { config.first_login.as_ref() } else { None };
-    let (admin, provider) = first_administrator(first_login)?;
-
-    // Create the cluster with its first administrator, and with their identity provider, if any.
-    if is_first_start {
-        let group = GROUP_ADMINS.parse()?;
-        let principal = Principal {
-            id: admin.clone(),
-            display_name: "Administrator".to_owned(),
-            groups: [group].into(),
-            on_behalf_of: None,
-            disabled: false,
-            token_generation: 0,
-            temporary: Vec::new(),
-        };
-        let command = Command::Bootstrap {
-            cluster: ids.new_id("writ", leader.now()),
-            admin: principal,
-            token_key: keys.current_key_set().current.token.token_key(),
-        };
-        leader.submit(ActorName::System, command).await?;
-    }
-    if let Some(command) = provider {
-        leader.submit(ActorName::System, command.into()).await?;
-    }
+    let first_admin =
+        if is_first_start { Some(create_cluster(config, keys, ids, leader).await?) } else { None };
 
     // The keys on disk must belong to this log. A node that has just joined has no log to check.
     let state = leader.state();
@@ -82,10 +59,12 @@ pub(crate) async fn bootstrap(
     }
     keys.apply_rotations(&state)?;
 
-    let admin_token_file = config.data_dir.join("admin.token");
     // C6: only the first administrator gets a token in a file. Later administrators are invited,
     // which the log records.
-    if is_first_start && let Ok(admin) = leader.state().resolve_actor_chain(&admin) {
+    let admin_token_file = config.data_dir.join("admin.token");
+    if let Some(admin_id) = first_admin
+        && let Ok(admin) = leader.state().resolve_actor_chain(&admin_id)
+    {
         let now = leader.now();
         let lifetime = config.token_valid.min(TOKEN_LIFETIME_MAX);
         let expires_at = leader.now().plus(lifetime);
@@ -96,4 +75,37 @@ pub(crate) async fn bootstrap(
     let ca_file = config.data_dir.join("ca.pem");
     rotation::write_ca_file_if_changed(keys, &ca_file)?;
     Ok((ca_file, admin_token_file))
+}
+
+/// Creates the cluster with its first administrator, and with their identity provider, if any.
+/// Returns the administrator's id.
+async fn create_cluster(
+    config: &ControlPlaneConfig,
+    keys: &ControlPlaneKeys,
+    ids: &IdGenerator,
+    leader: &LeaderHandle,
+) -> Result<PrincipalId, StartError> {
+    let (admin_id, add_provider) = first_administrator(config.first_login.as_ref())?;
+    let group = GROUP_ADMINS.parse()?;
+    let admin = Principal {
+        id: admin_id.clone(),
+        display_name: "Administrator".to_owned(),
+        groups: [group].into(),
+        on_behalf_of: None,
+        disabled: false,
+        token_generation: 0,
+        temporary: Vec::new(),
+    };
+
+    let command = Command::Bootstrap {
+        cluster: ids.new_id("writ", leader.now()),
+        admin,
+        token_key: keys.current_key_set().current.token.token_key(),
+    };
+    leader.submit(ActorName::System, command).await?;
+
+    if let Some(command) = add_provider {
+        leader.submit(ActorName::System, command.into()).await?;
+    }
+    Ok(admin_id)
 }

@@ -120,6 +120,16 @@ pub(crate) fn base_stream_name(node_id: u64) -> String {
     format!("control-plane:{node_id}")
 }
 
+/// Asks the lake where its stream `source` ends.
+async fn query_stream_end(
+    lake: &mut LakeIngestClient,
+    source: &str,
+) -> Result<v1::ResumeReply, String> {
+    let request = v1::ResumeRequest { source: source.to_owned() };
+    let response = lake.resume(request).await.map_err(|error| error.message().to_owned())?;
+    Ok(response.into_inner())
+}
+
 impl EventShipper {
     /// Ships the log's events to the lake, and reconnects after each failure. Runs until it is
     /// dropped.
@@ -159,23 +169,19 @@ impl EventShipper {
         let mut lake = IngestServiceClient::new(channel);
         self.find_lake_stream_to_resume(&mut lake).await?;
 
+        // The response to `ship_call` is the stream of acknowledgements. The lake may send that
+        // response before or after the first batch.
         let (batches, outgoing) = mpsc::channel(1);
         let ship_call = lake.ship(ReceiverStream::new(outgoing));
         let mut state = self.leader.watch_state();
-        // The lake may respond only after the first batch, so wait for its response and for new
-        // events together.
         let mut acks = None;
         tokio::pin!(ship_call);
 
         loop {
-            // Read the next batch. The store may also hold events that have not been applied yet.
             let last_applied = state.borrow_and_update().last;
-            let next = EventSeq(self.cursor.chain.seq.saturating_add(1));
-            let events = self.store.read_events(next, BATCH_RECORDS_MAX);
-            let mut events = events.map_err(|error| error.to_string())?;
-            events.retain(|event| event.seq <= last_applied);
-
-            if events.is_empty() {
+            let events = self.read_next_batch(last_applied).map_err(|error| error.to_string())?;
+            let Some(last_event) = events.last() else {
+                // Nothing is left to ship. Wait for new events, or for the lake's response.
                 tokio::select! {
                     changed = state.changed() => changed.map_err(|error| error.to_string())?,
                     answer = &mut ship_call, if acks.is_none() => {
@@ -184,21 +190,11 @@ impl EventShipper {
                     }
                 }
                 continue;
-            }
+            };
 
-            // Send the batch. It extends a copy of the cursor's hash chain, because the cursor
-            // moves only once the lake has acknowledged the batch.
-            let (last_seq, last_hash) =
-                events.last().map(|event| (event.seq, event.hash())).unwrap_or_default();
-            let ShippingCursor { source, mut chain } = self.cursor.clone();
-            let mut records = Vec::new();
-            for event in &events {
-                records.push(frame_record(&mut chain, &source, event));
-            }
-            let batch = v1::ShipBatch { source, records };
+            let (batch, chain_after_batch) = self.frame_batch(&events);
             batches.send(batch).await.map_err(|_| "the lake closed the stream".to_owned())?;
 
-            // The lake's response to the call carries the stream of acknowledgements.
             if acks.is_none() {
                 let answer = tokio::time::timeout(COMMIT_TIMEOUT, &mut ship_call).await;
                 let answer = answer.map_err(|_| "the lake does not answer".to_owned())?;
@@ -206,30 +202,68 @@ impl EventShipper {
                 acks = Some(response.into_inner());
             }
 
-            // Wait until the lake has acknowledged the whole batch.
             let Some(acks) = &mut acks else { continue };
-            while self.cursor.chain.seq < chain.seq {
-                let ack = tokio::time::timeout(COMMIT_TIMEOUT, acks.next()).await;
-                let ack = ack.map_err(|_| "the lake does not acknowledge".to_owned())?;
-                let ack = ack.ok_or("the lake closed the stream")?;
-                let v1::ShipAck { seq } = ack.map_err(|error| error.message().to_owned())?;
-                if seq >= chain.seq {
-                    self.cursor.chain = chain;
-                    self.save_progress();
-                }
-            }
-
-            // Store a signed head, with which a restore can prove that these events are authentic.
-            let head = log_head::sign(
-                &self.cursor.source,
-                last_seq,
-                last_hash,
-                &self.connector.keys.current_key_set().current.config,
-            );
-            let stored = tokio::time::timeout(COMMIT_TIMEOUT, heads.store_head(head)).await;
-            let stored = stored.map_err(|_| "the lake does not answer".to_owned())?;
-            stored.map_err(|refused| refused.message().to_owned())?;
+            self.advance_when_acknowledged(acks, chain_after_batch).await?;
+            self.store_signed_head(&mut heads, last_event).await?;
         }
+    }
+
+    /// Reads the next events after the cursor. The store may also hold events after `last_applied`,
+    /// which are left out.
+    fn read_next_batch(&self, last_applied: EventSeq) -> io::Result<Vec<EventEnvelope>> {
+        let next = EventSeq(self.cursor.chain.seq.saturating_add(1));
+        let mut events = self.store.read_events(next, BATCH_RECORDS_MAX)?;
+        events.retain(|event| event.seq <= last_applied);
+        Ok(events)
+    }
+
+    /// Returns the message for `events`, and the stream's hash chain after them. The cursor stays
+    /// in place, because it moves only once the lake has acknowledged the batch.
+    fn frame_batch(&self, events: &[EventEnvelope]) -> (v1::ShipBatch, ChainState) {
+        let ShippingCursor { source, mut chain } = self.cursor.clone();
+        let mut records = Vec::new();
+        for event in events {
+            records.push(frame_record(&mut chain, &source, event));
+        }
+        (v1::ShipBatch { source, records }, chain)
+    }
+
+    /// Waits until the lake has acknowledged every record of `chain`, and moves the cursor there.
+    async fn advance_when_acknowledged(
+        &mut self,
+        acks: &mut tonic::Streaming<v1::ShipAck>,
+        chain: ChainState,
+    ) -> Result<(), String> {
+        while self.cursor.chain.seq < chain.seq {
+            let ack = tokio::time::timeout(COMMIT_TIMEOUT, acks.next()).await;
+            let ack = ack.map_err(|_| "the lake does not acknowledge".to_owned())?;
+            let ack = ack.ok_or("the lake closed the stream")?;
+            let v1::ShipAck { seq } = ack.map_err(|error| error.message().to_owned())?;
+            if seq >= chain.seq {
+                self.cursor.chain = chain;
+                self.save_progress();
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores a signed head in the lake, with which a restore can prove that the events up to
+    /// `last` are authentic.
+    async fn store_signed_head(
+        &self,
+        heads: &mut ControlLogServiceClient<Channel>,
+        last: &EventEnvelope,
+    ) -> Result<(), String> {
+        let head = log_head::sign(
+            &self.cursor.source,
+            last.seq,
+            last.hash(),
+            &self.connector.keys.current_key_set().current.config,
+        );
+        let stored = tokio::time::timeout(COMMIT_TIMEOUT, heads.store_head(head)).await;
+        let stored = stored.map_err(|_| "the lake does not answer".to_owned())?;
+        stored.map_err(|refused| refused.message().to_owned())?;
+        Ok(())
     }
 
     fn save_progress(&self) {
@@ -249,51 +283,58 @@ impl EventShipper {
         lake: &mut LakeIngestClient,
     ) -> Result<(), String> {
         let base_name = base_stream_name(self.connector.identity.founder_id);
-        let mut foreign_stream = None;
-        let mut is_found = false;
 
         // Try the streams in order until one matches this log.
+        let mut own_number = None;
+        let mut foreign_stream = None;
         for number in 1..=STREAMS_MAX {
             let source = stream_name(&base_name, number);
-            let resume = v1::ResumeRequest { source: source.clone() };
-            let response = lake.resume(resume).await.map_err(|error| error.message().to_owned())?;
-            let reply = response.into_inner();
-
-            if is_found {
-                // The stream after ours is empty, unless another copy of the log wrote to it.
-                if reply.seq > 0 {
-                    foreign_stream = Some((source, reply.seq));
-                }
+            let end = query_stream_end(lake, &source).await?;
+            if self.seek_to_lake_position(&source, &end).map_err(|error| error.to_string())? {
+                own_number = Some(number);
                 break;
             }
-            is_found =
-                self.seek_to_lake_position(&source, &reply).map_err(|error| error.to_string())?;
-            if !is_found {
-                foreign_stream = Some((source, reply.seq));
+            foreign_stream = Some((source, end.seq));
+        }
+
+        // The stream after ours is empty, unless another copy of the log wrote to it.
+        if let Some(number) = own_number
+            && number < STREAMS_MAX
+        {
+            let source = stream_name(&base_name, number + 1);
+            let end = query_stream_end(lake, &source).await?;
+            if end.seq > 0 {
+                foreign_stream = Some((source, end.seq));
             }
         }
 
-        // Record the divergence in the log.
-        if let Some((source, seq)) = foreign_stream {
-            let reason = format!(
-                "the lake has {seq} events under {source} that another copy of the control plane's log wrote"
-            );
-            tracing::error!(%reason, "the event log has diverged from the lake: it was replaced, or another copy ran in its place");
-            let source = base_name.parse().map_err(|error: IdError| error.to_string())?;
-            let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
-            self.leader
-                .submit(ActorName::System, command)
-                .await
-                .map_err(|error| error.to_string())?;
+        if let Some((source, event_count)) = foreign_stream {
+            self.report_divergence(&base_name, &source, event_count).await?;
         }
-
-        if !is_found {
+        if own_number.is_none() {
             return Err(format!(
                 "the lake has {STREAMS_MAX} other logs under the name {base_name}; give this control plane another `node_id` or a new lake"
             ));
         }
 
         self.save_progress();
+        Ok(())
+    }
+
+    /// Records in the log that another copy of it wrote `seq` events to the stream `source`.
+    async fn report_divergence(
+        &self,
+        base_name: &str,
+        source: &str,
+        seq: u64,
+    ) -> Result<(), String> {
+        let reason = format!(
+            "the lake has {seq} events under {source} that another copy of the control plane's log wrote"
+        );
+        tracing::error!(%reason, "the event log has diverged from the lake: it was replaced, or another copy ran in its place");
+        let source = base_name.parse().map_err(|error: IdError| error.to_string())?;
+        let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
+        self.leader.submit(ActorName::System, command).await.map_err(|error| error.to_string())?;
         Ok(())
     }
 

@@ -240,14 +240,7 @@ fn start_work(
     statement: v1::QueryStatement,
     work: Work,
 ) -> PageResult<String> {
-    if statement.sql.trim().is_empty() || statement.sql.contains('\0') {
-        return Err(PageError::invalid("Enter a statement. It must not contain a NUL character."));
-    }
-    if statement.sql.len() > SQL_BYTES_MAX {
-        return Err(PageError::invalid(
-            "The statement is longer than 64 kB. Run it with a database client.",
-        ));
-    }
+    check_sql_text(&statement.sql)?;
 
     // A form that is submitted twice has the same key, and must start only one run.
     let key = run_key(nonce, &database, &statement);
@@ -271,22 +264,21 @@ fn start_work(
     // with the session.
     let mut client = user.console_client();
     let clock = Arc::clone(&user.console.ports.clock);
-    let memory = Arc::clone(&user.console.result_memory);
-    let is_export = statement.is_export;
-    let task_state = state.clone();
+    let publisher = OutcomePublisher {
+        state: state.clone(),
+        memory: Arc::clone(&user.console.result_memory),
+        principal: user.principal.id.clone(),
+        is_export: statement.is_export,
+    };
     let ended = cancelled.clone();
-    let principal = user.principal.id.clone();
     let task = tokio::spawn(async move {
         let _end_call = ended.drop_guard();
         let mut steps = Vec::new();
         let call = client.run_query(requests).await;
-        let outcome = follow_updates(call, &task_state, &mut steps).await;
+        let outcome = follow_updates(call, &publisher.state, &mut steps).await;
         let ended_at = clock().0;
-        store_outcome(&task_state, ended_at, outcome, is_export, steps, &memory, &principal);
-
-        // The returned values are kept only for a limited time.
-        tokio::time::sleep(RESULT_RETENTION).await;
-        task_state.send_modify(|state| state.data = None);
+        publisher.publish(ended_at, outcome, steps);
+        publisher.discard_values_later().await;
     });
 
     history.add(QueryRun {
@@ -301,6 +293,19 @@ fn start_work(
         _task: AbortOnDropHandle::new(task),
     });
     Ok(run_id)
+}
+
+/// Refuses SQL that is empty, contains a NUL character or is too long.
+fn check_sql_text(sql: &str) -> PageResult<()> {
+    if sql.trim().is_empty() || sql.contains('\0') {
+        return Err(PageError::invalid("Enter a statement. It must not contain a NUL character."));
+    }
+    if sql.len() > SQL_BYTES_MAX {
+        return Err(PageError::invalid(
+            "The statement is longer than 64 kB. Run it with a database client.",
+        ));
+    }
+    Ok(())
 }
 
 /// Reads the updates of a run until it ends, and returns its outcome. Progress is published to
@@ -356,46 +361,62 @@ async fn follow_updates(
     }
 }
 
-/// Publishes the outcome of a run that ended at `now`. The returned values are kept only if
-/// `principal` can reserve `memory` for them.
-fn store_outcome(
-    state: &watch::Sender<RunState>,
-    now: i64,
-    mut outcome: Result<v1::QueryResult, v1::QueryError>,
+/// The part of a run's background task that makes the outcome available to the pages.
+struct OutcomePublisher {
+    state: watch::Sender<RunState>,
+    memory: Arc<ResultMemory>,
+    /// The user for whom the memory of the returned values is reserved.
+    principal: String,
     is_export: bool,
-    steps: Vec<v1::ScriptStep>,
-    memory: &ResultMemory,
-    principal: &str,
-) {
-    // A script's values are in its steps, even if it failed. A statement's are in its result.
-    let mut row_count = 0;
-    let mut data_and_size = None;
-    if !steps.is_empty() {
-        let results = steps.iter().filter_map(|step| step.result.as_ref());
-        let bytes = results.map(|result| size_of_rows(&result.rows)).sum();
-        row_count = steps.len();
-        data_and_size = Some((ResultData::Steps(Arc::new(steps)), bytes));
-    } else if let Ok(result) = &mut outcome {
-        row_count = result.rows.len();
-        data_and_size = Some(take_rows(result, is_export));
+}
+
+impl OutcomePublisher {
+    /// Publishes the outcome of a run that ended at `now`. The returned values are kept only if
+    /// memory can be reserved for them.
+    fn publish(
+        &self,
+        now: i64,
+        mut outcome: Result<v1::QueryResult, v1::QueryError>,
+        steps: Vec<v1::ScriptStep>,
+    ) {
+        // A script's values are in its steps, even if it failed. A statement's are in its result.
+        let (row_count, data_and_size) = if !steps.is_empty() {
+            (steps.len(), Some(steps_with_size(steps)))
+        } else if let Ok(result) = &mut outcome {
+            (result.rows.len(), Some(take_rows(result, self.is_export)))
+        } else {
+            (0, None)
+        };
+
+        // Without a reservation, the values are dropped, and the page shows the reason.
+        let (kept_data, unkept_reason) = match data_and_size {
+            Some((data, bytes)) => match self.memory.reserve(&self.principal, bytes) {
+                Ok(reservation) => (Some((data, Arc::new(reservation))), None),
+                Err(reason) => (None, Some(reason)),
+            },
+            None => (None, None),
+        };
+
+        self.state.send_modify(|run| {
+            run.outcome = Some((now, outcome));
+            run.row_count = row_count;
+            run.data = kept_data;
+            run.unkept_reason = unkept_reason;
+        });
     }
 
-    // Without a reservation, the values are dropped, and the page shows the reason.
-    let mut kept_data = None;
-    let mut unkept_reason = None;
-    if let Some((data, bytes)) = data_and_size {
-        match memory.reserve(principal, bytes) {
-            Ok(reservation) => kept_data = Some((data, Arc::new(reservation))),
-            Err(reason) => unkept_reason = Some(reason),
-        }
+    /// Waits until the retention period is over, and then discards the returned values.
+    async fn discard_values_later(&self) {
+        tokio::time::sleep(RESULT_RETENTION).await;
+        self.state.send_modify(|state| state.data = None);
     }
+}
 
-    state.send_modify(|run| {
-        run.outcome = Some((now, outcome));
-        run.row_count = row_count;
-        run.data = kept_data;
-        run.unkept_reason = unkept_reason;
-    });
+/// Returns the steps of a script as a run's data, with the size of their rows in bytes.
+fn steps_with_size(steps: Vec<v1::ScriptStep>) -> (ResultData, usize) {
+    let results = steps.iter().filter_map(|step| step.result.as_ref());
+    let bytes = results.map(|result| size_of_rows(&result.rows)).sum();
+    (ResultData::Steps(Arc::new(steps)), bytes)
 }
 
 /// Takes the rows out of a result. Returns them in the form in which they are kept, and their size in bytes.

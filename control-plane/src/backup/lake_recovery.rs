@@ -204,8 +204,8 @@ pub(super) async fn recover_events(
 
     let base_name = event_shipper::base_stream_name(lake.node_id);
     let first_wanted = end.links.seq().0.saturating_add(1);
-    let mut unproven = None;
-    let mut doubtful = None;
+    let mut newest_unproven = None;
+    let mut newest_unsigned_continuation = None;
 
     // The highest-numbered stream that continues this log is the most recent history.
     for number in (1..=STREAMS_MAX).rev() {
@@ -213,43 +213,20 @@ pub(super) async fn recover_events(
         let resume = v1::ResumeRequest { source: source.clone() };
         let reply = streams.resume(resume).await.map_err(RecoveryStop::from)?;
         let last_in_lake = reply.into_inner().seq;
-        let has_later_events = last_in_lake >= first_wanted;
-        if !has_later_events {
+        if last_in_lake < first_wanted {
             continue;
         }
 
-        // A stream is doubtful if it continues this log, but no signed head proves its new events.
-        // After a key rotation, the cause is that the backup lacks the key that signed the head.
         let mut reader = LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys).await?;
-        let is_doubtful =
+        let is_unsigned_continuation =
             reader.head.0 < EventSeq(first_wanted) && reader.is_continuation_of_log().await?;
-        if is_doubtful {
-            let mut second_reader =
-                LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys).await?;
-            if second_reader.has_key_rotation().await? {
-                return Err("the keys were rotated after this backup; restore a backup that was made after the rotation".to_owned());
-            }
+        if is_unsigned_continuation {
+            check_no_key_rotation(&mut logs, &source, end, &nodes.keys).await?;
         }
 
-        // Append the proven events.
-        let mut last = end.links;
-        loop {
-            match reader.next_proven_events().await {
-                Ok(events) if events.is_empty() => break,
-                Ok(events) => {
-                    last = store
-                        .append_stored_events(last, &events)
-                        .map_err(|error| error.to_string())?
-                }
-                // The stream belongs to another log from its first new event on.
-                Err(RecoveryStop::Foreign(event)) if event == first_wanted => break,
-                Err(stop) => return Err(stop.into()),
-            }
-        }
-
-        // Whatever else the stream holds is unproven.
-        let first_missing = last.seq().0.saturating_add(1);
-        let remainder = if first_missing <= last_in_lake {
+        let last_proven = append_proven_events(store, &mut reader, end.links).await?;
+        let first_missing = last_proven.seq().0.saturating_add(1);
+        let unproven = if first_missing <= last_in_lake {
             Some(UnprovenEvents { source, first: first_missing, last: last_in_lake })
         } else {
             None
@@ -259,20 +236,52 @@ pub(super) async fn recover_events(
         if has_recovered_events {
             // Removing the proof of the newest stream must not let an attacker select an older
             // stream.
-            if let Some(newer) = doubtful {
-                return Err(RecoveryStop::Unproven(newer).into());
-            }
-            return Ok(remainder);
+            return match newest_unsigned_continuation {
+                Some(newer) => Err(RecoveryStop::Unproven(newer).into()),
+                None => Ok(unproven),
+            };
         }
 
-        // Nothing was recovered. Remember the newest stream of each kind, and try an older one.
-        if is_doubtful && doubtful.is_none() {
-            doubtful = remainder.clone();
+        // Nothing was recovered, so an older stream is tried next.
+        if is_unsigned_continuation && newest_unsigned_continuation.is_none() {
+            newest_unsigned_continuation = unproven.clone();
         }
-        if unproven.is_none() {
-            unproven = remainder;
-        }
+        newest_unproven = newest_unproven.or(unproven);
     }
 
-    Ok(unproven)
+    Ok(newest_unproven)
+}
+
+/// Checks that the events of the stream `source` after `end` do not rotate the keys. After a
+/// rotation, the backup lacks the key that signed the stream's head.
+async fn check_no_key_rotation(
+    logs: &mut ControlLogServiceClient<Channel>,
+    source: &str,
+    end: LogEnd,
+    keys: &ControlPlaneKeys,
+) -> Result<(), String> {
+    let mut reader = LakeEventReader::open_stream(logs, source, end, keys).await?;
+    if reader.has_key_rotation().await? {
+        return Err("the keys were rotated after this backup; restore a backup that was made after the rotation".to_owned());
+    }
+    Ok(())
+}
+
+/// Appends the proven events of `reader` to `store`, which ends at `last`. Returns the new end.
+async fn append_proven_events(
+    store: &RaftStore,
+    reader: &mut LakeEventReader,
+    mut last: ChainLinks,
+) -> Result<ChainLinks, String> {
+    let first_wanted = last.seq().0.saturating_add(1);
+    loop {
+        let events = match reader.next_proven_events().await {
+            Ok(events) if events.is_empty() => return Ok(last),
+            Ok(events) => events,
+            // The stream belongs to another log from its first new event on.
+            Err(RecoveryStop::Foreign(event)) if event == first_wanted => return Ok(last),
+            Err(stop) => return Err(stop.into()),
+        };
+        last = store.append_stored_events(last, &events).map_err(|error| error.to_string())?;
+    }
 }

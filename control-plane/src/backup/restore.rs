@@ -199,35 +199,20 @@ pub async fn restore(
     lake: Option<&LakeEndpoint>,
     ports: &ControlPlanePorts,
 ) -> Result<RestoreSummary, BackupError> {
-    // The first part of the backup holds the key files.
+    // The first part of the backup holds the key files, and the other parts hold the events.
     let refused = |source: SealError| BackupError::Backup { path: path.to_owned(), source };
     let file = File::open(path).map_err(|error| refused(error.into()))?;
     let mut backup = PartOpener::new(BufReader::new(file), key).map_err(refused)?;
-    let BackupPart { keys, .. } = backup.read_part().map_err(refused)?;
+    let BackupPart { keys: key_files, .. } = backup.read_part().map_err(refused)?;
 
     let target = ClaimedDataDir::claim(data_dir)?;
-    target.write_keys(&keys)?;
+    target.write_keys(&key_files)?;
 
-    // The other parts hold the events. Only the final part has an `end`, which is the sequence
-    // number of the last event.
     let log_dir = data_dir.join(LOG_DIR);
     let store = Arc::new(RaftStore::open(&log_dir, Durability::Synced)?);
-    let mut last = ChainLinks::default();
-    loop {
-        let BackupPart { events, end, .. } = backup.read_part().map_err(refused)?;
-        last = store.append_stored_events(last, &events).map_err(io_error_at(&log_dir))?;
-        let is_final_part = end > 0;
-        if is_final_part {
-            backup.expect_eof().map_err(refused)?;
-            if end != last.seq().0 {
-                return Err(refused(SealError::Altered));
-            }
-            break;
-        }
-    }
-    store.sync().map_err(io_error_at(&log_dir))?;
-
+    let last_in_backup = copy_events(backup, path, &store, &log_dir)?;
     let mut state = replay_log(&store, &log_dir)?;
+
     // The backup has no time of its own, and is at least as new as its last event.
     let last_event_micros = state.log.at.0.try_into().unwrap_or_default();
     let made_at = UNIX_EPOCH + Duration::from_micros(last_event_micros);
@@ -243,13 +228,10 @@ pub async fn restore(
     // Recover the events that were written after the backup.
     let mut unproven = None;
     if let Some(lake) = lake {
-        let end = LogEnd { links: last, epoch: state.epoch };
-        let identity =
-            MemberIdentity { id: lake.node_id, log: String::new(), founder_id: lake.node_id };
-        let nodes = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity };
-        let recovered = recover_events(&store, end, &nodes, lake).await;
+        let end = LogEnd { links: last_in_backup, epoch: state.epoch };
+        let connector = lake_connector(lake, &keys, ports);
         let failed = |reason| BackupError::Lake { address: lake.address.clone(), reason };
-        unproven = recovered.map_err(failed)?;
+        unproven = recover_events(&store, end, &connector, lake).await.map_err(failed)?;
         store.sync().map_err(io_error_at(&log_dir))?;
         state = replay_log(&store, &log_dir)?;
     }
@@ -274,9 +256,48 @@ pub async fn restore(
         last: state.last,
         at: state.log.at,
         epoch: state.epoch,
-        recovered_events: state.last.0 - last.seq().0,
+        recovered_events: state.last.0 - last_in_backup.seq().0,
         unproven,
     })
+}
+
+/// Copies the events in the remaining parts of `backup` to `store`, and returns the end of the log.
+/// `path` and `log_dir` are their locations, for error messages.
+fn copy_events(
+    mut backup: PartOpener<BufReader<File>>,
+    path: &Path,
+    store: &RaftStore,
+    log_dir: &Path,
+) -> Result<ChainLinks, BackupError> {
+    let refused = |source: SealError| BackupError::Backup { path: path.to_owned(), source };
+
+    // Only the final part has an `end`, which is the sequence number of the last event.
+    let mut last = ChainLinks::default();
+    let declared_end = loop {
+        let BackupPart { events, end, .. } = backup.read_part().map_err(refused)?;
+        last = store.append_stored_events(last, &events).map_err(io_error_at(log_dir))?;
+        if end > 0 {
+            break end;
+        }
+    };
+
+    backup.expect_eof().map_err(refused)?;
+    if declared_end != last.seq().0 {
+        return Err(refused(SealError::Altered));
+    }
+    store.sync().map_err(io_error_at(log_dir))?;
+    Ok(last)
+}
+
+/// Returns a connector that authenticates to `lake` as the restored control plane.
+fn lake_connector(
+    lake: &LakeEndpoint,
+    keys: &Arc<ControlPlaneKeys>,
+    ports: &ControlPlanePorts,
+) -> PeerConnector {
+    let identity =
+        MemberIdentity { id: lake.node_id, log: String::new(), founder_id: lake.node_id };
+    PeerConnector { keys: Arc::clone(keys), clock: ports.clock.clone(), identity }
 }
 
 /// Returns true if no entry of `dir` holds data.

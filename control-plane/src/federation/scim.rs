@@ -124,49 +124,56 @@ impl FederationService {
         token: EventHash,
         request: ScimRequest,
     ) -> Result<ScimResponse, ScimError> {
-        let ScimRequest { method, base_url, path, query, body } = request;
-        let parse_body = || {
-            serde_json::from_slice::<Value>(&body)
-                .map_err(|error| scim_refusal("invalidSyntax", error.to_string()))
-        };
-        let read = |kinds: &[ResourceKind], id: &str, query| {
-            self.read_resources(token, &base_url, kinds.to_vec(), id.to_owned(), query)
-        };
-
-        let parameters = url::form_urlencoded::parse(query.as_bytes());
-        let parameters: Value =
-            parameters.map(|(name, value)| (name, value.into_owned())).collect();
-        let query = parse_query(&parameters);
+        let base_url = &request.base_url;
 
         // The path is `ENDPOINT` or `ENDPOINT/ID`. An empty id stands for the whole collection.
-        let path = path.trim_matches('/');
+        let path = request.path.trim_matches('/');
         let (endpoint, id) = path.split_once('/').unwrap_or((path, ""));
 
-        // Apart from `Users` and `Groups`, there are only a search of both and the discovery
-        // endpoints.
+        // The endpoints `Users` and `Groups` each have a kind. The others have none.
         let kind =
             ResourceKind::ALL.into_iter().find(|kind| endpoint == format!("{}s", kind.name()));
-        let Some(kind) = kind else {
-            if method.as_str() == "POST" && endpoint == ".search" {
-                let search = parse_query(&parse_body()?);
-                let resources = read(&ResourceKind::ALL, "", search).await?;
-                return Ok(response(HTTP_OK, &resources));
-            }
-            let description = serve_discovery(&method, &base_url, endpoint, id)?;
-            return Ok(response(HTTP_OK, &description));
-        };
 
-        // A read is answered at once. A write yields its HTTP status, its target and its change.
-        let (status, id, write) = match (method.as_str(), id) {
-            ("GET", _) => {
-                let resources = read(&[kind], id, query).await?;
-                return Ok(response(HTTP_OK, &resources));
+        let body = match (request.method.as_str(), kind) {
+            ("POST", None) if endpoint == ".search" => {
+                self.search_resources(token, &request, &ResourceKind::ALL).await?
             }
-            ("POST", ".search") => {
-                let search = parse_query(&parse_body()?);
-                let resources = read(&[kind], "", search).await?;
-                return Ok(response(HTTP_OK, &resources));
+            (method, None) => serve_discovery(method, base_url, endpoint, id)?,
+            ("GET", Some(kind)) => {
+                let query = parse_url_query(&request);
+                self.read_resources(token, base_url, vec![kind], id.to_owned(), query).await?
             }
+            ("POST", Some(kind)) if id == ".search" => {
+                self.search_resources(token, &request, &[kind]).await?
+            }
+            (_, Some(kind)) => return self.write_resource(token, &request, kind, id).await,
+        };
+        Ok(response(HTTP_OK, &body))
+    }
+
+    /// Lists the resources of these `kinds` that match the query in the request's body.
+    async fn search_resources(
+        &self,
+        token: EventHash,
+        request: &ScimRequest,
+        kinds: &[ResourceKind],
+    ) -> Result<Value, ScimError> {
+        let query = parse_query(&parse_json_body(request)?);
+        let whole_collection = String::new();
+        self.read_resources(token, &request.base_url, kinds.to_vec(), whole_collection, query).await
+    }
+
+    /// Creates a resource, or replaces, patches or deletes the resource `id`. The answer shows the
+    /// resource as it is stored, unless its status is 204.
+    async fn write_resource(
+        &self,
+        token: EventHash,
+        request: &ScimRequest,
+        kind: ResourceKind,
+        id: &str,
+    ) -> Result<ScimResponse, ScimError> {
+        let parse_body = || parse_json_body(request);
+        let (status, id, write) = match (request.method.as_str(), id) {
             ("POST", "") => {
                 (HTTP_CREATED, self.new_retry_stable_id("scim"), ScimWrite::Create(parse_body()?))
             }
@@ -181,15 +188,15 @@ impl FederationService {
             _ => return Err(method_not_allowed_error()),
         };
 
-        // Apply the write through the log, and then return the resource as it is stored.
-        let request = ScimCommand { token, kind, id: id.clone(), write };
-        let command = FederationCommand::Provision { request };
+        let change = ScimCommand { token, kind, id: id.clone(), write };
+        let command = FederationCommand::Provision { request: change };
         self.leader.submit(ActorName::System, command.into()).await?;
 
         if status == HTTP_NO_CONTENT {
             return Ok(response(status, &Value::Null));
         }
-        let resource = read(&[kind], &id, query).await?;
+        let query = parse_url_query(request);
+        let resource = self.read_resources(token, &request.base_url, vec![kind], id, query).await?;
         Ok(response(status, &resource))
     }
 
@@ -239,6 +246,19 @@ fn method_not_allowed_error() -> ScimError {
 fn format_time(at: Timestamp) -> String {
     let time = OffsetDateTime::from_unix_timestamp(at.seconds()).ok();
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
+}
+
+/// Parses the request's body as JSON.
+fn parse_json_body(request: &ScimRequest) -> Result<Value, Refusal> {
+    serde_json::from_slice(&request.body)
+        .map_err(|error| scim_refusal("invalidSyntax", error.to_string()))
+}
+
+/// Parses the query parameters in the request's URL.
+fn parse_url_query(request: &ScimRequest) -> ScimQuery {
+    let pairs = url::form_urlencoded::parse(request.query.as_bytes());
+    let parameters: Value = pairs.map(|(name, value)| (name, value.into_owned())).collect();
+    parse_query(&parameters)
 }
 
 /// Reads the parameters of a query string or of a `SearchRequest`.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use writ_control_core::Refusal;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::claims::Claims;
-use writ_model::{Actor, DurationMs, ProviderName, Timestamp};
+use writ_model::{Actor, DurationMs, PrincipalId, ProviderName, Timestamp};
 
 use super::oidc::{BrowserFlow, DevicePoll, OidcClient, ProviderTokens};
 use super::refresh::ProviderAccount;
@@ -275,23 +275,11 @@ impl FederationService {
         // A group is withheld if SCIM asserts it for a user who is not in it yet. The user may not
         // log in while a withheld group could restrict their access.
         let state_before = self.leader.state();
-        let linked_user = state_before.credentials.federation.user_for_account(&issuer, &subject);
-        if let Some(id) = linked_user
+        let known_user = state_before.credentials.federation.user_for_account(&issuer, &subject);
+        if let Some(id) = known_user
             && check_withheld_groups(&state_before, id).is_err()
         {
-            // The claims may confirm the membership. If they do not, the log must show no login.
-            let update_without_login = FederationCommand::LogInUser {
-                provider: provider.clone(),
-                claims: claims.clone(),
-                login: None,
-            };
-            self.submit(update_without_login).await?;
-
-            if let Err(refusal) = check_withheld_groups(&self.leader.state(), id) {
-                let attempt = format!("log in as {id}");
-                self.leader.record_anonymous_refusal(attempt, &refusal.to_string()).await;
-                return Err(refusal.into());
-            }
+            self.confirm_withheld_groups(provider, id, &claims).await?;
         }
 
         let command = FederationCommand::LogInUser { provider: provider.clone(), claims, login };
@@ -308,11 +296,34 @@ impl FederationService {
         let actor = state.resolve_actor_chain(id).map_err(Refusal::from)?;
         Ok(actor)
     }
+
+    /// Updates the user `id` from `claims`, and fails if they do not confirm the withheld groups.
+    /// No login is recorded, because the log must not show one for a user who is then refused.
+    async fn confirm_withheld_groups(
+        &self,
+        provider: &ProviderName,
+        id: &PrincipalId,
+        claims: &Claims,
+    ) -> Result<(), LoginError> {
+        let update_without_login = FederationCommand::LogInUser {
+            provider: provider.clone(),
+            claims: claims.clone(),
+            login: None,
+        };
+        self.submit(update_without_login).await?;
+
+        if let Err(refusal) = check_withheld_groups(&self.leader.state(), id) {
+            let attempt = format!("log in as {id}");
+            self.leader.record_anonymous_refusal(attempt, &refusal.to_string()).await;
+            return Err(refusal.into());
+        }
+        Ok(())
+    }
 }
 
 fn check_withheld_groups(
     state: &writ_control_core::ControlState,
-    id: &writ_model::PrincipalId,
+    id: &PrincipalId,
 ) -> Result<(), Refusal> {
     let policies = std::cell::LazyCell::new(|| {
         writ_policy::Policies::compile(&writ_policy::with_default_pack(&state.policies)).ok()

@@ -29,7 +29,7 @@ use crate::leader::LeaderHandle;
 use crate::leader::refusal_log::truncate_reason;
 use crate::marker_files::is_restore_declared;
 use crate::pki::keys::ControlPlaneKeys;
-use crate::push::{ConfigFeed, ConfigPublisher, ConfigSetVersion, frames};
+use crate::push::{ConfigFeed, ConfigPublisher, ConfigSet, ConfigSetVersion, frames};
 use crate::raft::RaftStore;
 
 /// Interval between `Keepalive` messages to a subscriber. The contract is 5 seconds. The message is
@@ -522,15 +522,21 @@ impl Subscription {
 
         self.push_drain_status(&state).await?;
 
-        // E5: a node never goes back, so nothing more is sent until the set is new enough for it.
-        let ConfigFeed { set, changes, .. } = self.feed.borrow_and_update().clone();
+        // E5: a node never goes back to an earlier epoch, so nothing more is sent until the
+        // published configuration is new enough for it.
+        let ConfigFeed { set, changes: templates, .. } = self.feed.borrow_and_update().clone();
         let Some(set) = set else { return Some(()) };
         if set.version().epoch < self.progress.min_epoch {
             return Some(());
         }
 
-        self.push_approved_templates(changes).await?;
+        self.push_approved_templates(templates).await?;
+        self.push_config_set(&set).await
+    }
 
+    /// Brings the node up to date with the configuration `set`. Returns `None` if the subscription
+    /// must end.
+    async fn push_config_set(&mut self, set: &Arc<ConfigSet>) -> Option<()> {
         // The set is held back until the node has reported what it holds, and while the node is
         // ahead of the log.
         let is_sent =

@@ -25,6 +25,17 @@ fn prefix_error(label: &str, error: &Status) -> Status {
     )
 }
 
+/// The changes of one request, as commands. The three lists have one entry for each change.
+#[derive(Default)]
+struct ParsedBatch {
+    commands: Vec<Command>,
+    labels: Vec<String>,
+    /// The decrypted target, for a change that sets a channel.
+    channel_targets: Vec<Option<ChannelTarget>>,
+    /// The caller's plan for a new policy.
+    policy_plan: String,
+}
+
 impl AdminHandler {
     /// Makes all changes of `request` in one epoch, or none of them. A dry run only reports what
     /// each change would do. An error about one change starts with that change's label.
@@ -34,76 +45,89 @@ impl AdminHandler {
         request: v1::ApplyRequest,
     ) -> Result<v1::ApplyReply, Status> {
         let v1::ApplyRequest { changes, dry_run } = request;
+        let batch = self.parse_batch(changes)?;
+
+        // Predict whether each command changes anything and whether it needs an approval.
+        let state = self.leader.state();
+        let actor = caller.actor_name();
+        let at = self.leader.log_time();
+        let prediction =
+            decide_commands_in_order(&state, (&actor, at), &batch.commands, &|_| Ok(()));
+        let results: Vec<v1::ChangeResult> = match prediction {
+            Ok(events_by_command) => events_by_command
+                .iter()
+                .map(|events| v1::ChangeResult {
+                    has_effect: !events.is_empty(),
+                    needs_approval: needs_approval(&state, events),
+                })
+                .collect(),
+            Err((index, refusal)) if dry_run => {
+                let label = batch.labels.get(index).map_or("", String::as_str);
+                return Err(prefix_error(label, &to_status(&refusal.into())));
+            }
+            // This may be the retry of a request that succeeded. Submitting it finds that out.
+            Err(_) => Vec::new(),
+        };
+
+        self.probe_servers(&batch, &results).await?;
+
+        let command = Command::Batch(batch.commands);
+        if dry_run {
+            self.check_policies_compile(&Submission { actor, at, command }).await?;
+            return Ok(v1::ApplyReply { results, epoch: state.epoch.0 });
+        }
+        let outcome = self.submit_or_request_approval(caller, command, batch.policy_plan).await?;
+        Ok(v1::ApplyReply { results, epoch: outcome.epoch.0 })
+    }
+
+    /// Converts the changes of a request to commands.
+    fn parse_batch(&self, changes: Vec<v1::Change>) -> Result<ParsedBatch, Status> {
         if changes.len() > CHANGES_MAX {
             return Err(invalid_argument(format!(
                 "more than {CHANGES_MAX} changes; apply them in parts"
             )));
         }
 
-        // Convert the changes to commands, and keep the label and channel target of each one.
-        let mut commands = Vec::new();
-        let mut labels_and_targets = Vec::new();
-        let mut plan = String::new();
+        let mut batch = ParsedBatch::default();
         for v1::Change { label, change } in changes {
             if let Some(Change::Command(command)) = &change {
-                plan += &convert::policy_plan(command);
+                batch.policy_plan += &convert::policy_plan(command);
             }
             let change = require_field("change", change)?;
             let (command, target) =
                 self.parse_change(change).map_err(|error| prefix_error(&label, &error))?;
-            commands.push(command);
-            labels_and_targets.push((label, target));
+            batch.commands.push(command);
+            batch.labels.push(label);
+            batch.channel_targets.push(target);
         }
+        Ok(batch)
+    }
 
-        // Predict whether each command changes anything and whether it needs an approval.
-        let state = self.leader.state();
-        let actor = caller.actor_name();
-        let log_time = self.leader.log_time();
-        let mut results = Vec::new();
-        match decide_commands_in_order(&state, (&actor, log_time), &commands, &|_| Ok(())) {
-            Ok(events_by_command) => {
-                for events in &events_by_command {
-                    results.push(v1::ChangeResult {
-                        has_effect: !events.is_empty(),
-                        needs_approval: needs_approval(&state, events),
-                    });
-                }
-            }
-            Err((index, refusal)) if dry_run => {
-                let label = labels_and_targets.get(index).map_or("", |(label, _)| label);
-                return Err(prefix_error(label, &to_status(&refusal.into())));
-            }
-            // This may be the retry of a request that succeeded. Submitting it finds that out.
-            Err(_) => {}
-        }
-
-        // Probe the servers that the changes name, so that a mistyped URL is reported at once.
-        for ((command, (label, target)), result) in
-            commands.iter().zip(&labels_and_targets).zip(&results)
-        {
+    /// Probes the servers named by the changes that have an effect, so that a mistyped URL is
+    /// reported at once.
+    async fn probe_servers(
+        &self,
+        batch: &ParsedBatch,
+        results: &[v1::ChangeResult],
+    ) -> Result<(), Status> {
+        let changes = batch.commands.iter().zip(&batch.channel_targets).zip(&batch.labels);
+        for (((command, target), label), result) in changes.zip(results) {
             if result.has_effect {
                 let probe = self.probe_server_named_by_command(command, target.as_ref()).await;
                 probe.map_err(|error| prefix_error(label, &error))?;
             }
         }
+        Ok(())
+    }
 
-        // A dry run submits nothing, but it must still report policies that do not compile.
-        let batch = Command::Batch(commands);
-        if dry_run {
-            let submission = Submission { actor, at: log_time, command: batch };
-            let compilation = self
-                .leader
-                .compile_policies(&submission)
-                .await
-                .map_err(|error| to_status(&error))?;
-            if let Some(Err(problem)) = compilation {
-                return Err(invalid_argument(problem));
-            }
-            return Ok(v1::ApplyReply { results, epoch: state.epoch.0 });
+    /// Checks that the policies in `submission` compile, without submitting it.
+    async fn check_policies_compile(&self, submission: &Submission) -> Result<(), Status> {
+        let compilation =
+            self.leader.compile_policies(submission).await.map_err(|error| to_status(&error))?;
+        if let Some(Err(problem)) = compilation {
+            return Err(invalid_argument(problem));
         }
-
-        let outcome = self.submit_or_request_approval(caller, batch, plan).await?;
-        Ok(v1::ApplyReply { results, epoch: outcome.epoch.0 })
+        Ok(())
     }
 
     /// Converts a change. For a channel, also returns its decrypted target.

@@ -6,7 +6,7 @@ use writ_control_core::gate::ChangedValue;
 use writ_control_core::{
     Approval, ApprovalRequest, ApprovalStatus, ControlState, Event, GROUP_ADMINS,
 };
-use writ_model::{Actor, ApprovalId, Delegation, DurationMs, EdgeId};
+use writ_model::{Actor, ApprovalId, Delegation, DurationMs, EdgeId, Timestamp};
 use writ_proto::v1;
 
 use crate::auth::caller::Caller;
@@ -82,6 +82,45 @@ pub(crate) fn delegation_session_approvals(
 
     approvals.sort_by_key(|approval| approval.requested_at_micros);
     approvals
+}
+
+/// What one caller is told about the vote on a request. A field that does not apply is empty.
+#[derive(Default)]
+struct VotingDescription {
+    cannot_vote_reason: String,
+    /// The groups whose approval is needed next.
+    waits_for: Vec<String>,
+    /// A clause about the template that the request replaces.
+    replacement_note: String,
+}
+
+/// Describes the vote on a pending request. A caller who must still confirm the request is told
+/// nothing about voting yet.
+fn describe_voting(
+    state: &ControlState,
+    caller: &Caller,
+    approval: &Approval,
+    at: Timestamp,
+) -> VotingDescription {
+    let mut voting = VotingDescription::default();
+    let voter = caller.actor_name();
+    let must_confirm = approval.is_unconfirmed() && approval.is_confirmer(&voter);
+    if approval.status != ApprovalStatus::Pending || must_confirm {
+        return voting;
+    }
+
+    if let Err(refusal) = state.check_voter_eligible(&voter, at, approval) {
+        voting.cannot_vote_reason = refusal.to_string();
+    }
+    let approvers = state.valid_approvers(approval, at);
+    if let Some((_, step)) = state.first_incomplete_step(&approval.request, &approvers) {
+        voting.waits_for = to_strings(&step.approvers);
+    }
+    if let Some(replaced) = state.templates_replaced_by(approval).next() {
+        voting.replacement_note =
+            format!(", replacing the template of that name ({})", replaced.id);
+    }
+    voting
 }
 
 impl AdminHandler {
@@ -251,34 +290,13 @@ impl AdminHandler {
         let rows_estimate = approval.waiters.max_row_estimate();
         let request = ApprovalRequest { rows_estimate, ..approval.request.clone() };
 
-        // A caller who must still confirm the request is told nothing about voting yet.
-        let voter = caller.actor_name();
-        let is_pending = approval.status == ApprovalStatus::Pending;
-        let caller_must_confirm = approval.is_unconfirmed() && approval.is_confirmer(&voter);
-        let shows_voting = is_pending && !caller_must_confirm;
-
-        let mut cannot_vote_reason = String::new();
-        if shows_voting
-            && let Err(refusal) =
-                state.check_voter_eligible(&voter, self.leader.log_time(), approval)
-        {
-            cannot_vote_reason = refusal.to_string();
-        }
-
-        // Find whose approval is needed next, and whether the request replaces a template.
         let log_time = self.leader.log_time();
-        let mut waits_for = Vec::new();
-        let mut replacement_note = String::new();
-        if shows_voting {
-            let approvers = state.valid_approvers(approval, log_time);
-            if let Some((_, step)) = state.first_incomplete_step(&request, &approvers) {
-                waits_for = to_strings(&step.approvers);
-            }
-            if let Some(replaced) = state.templates_replaced_by(approval).next() {
-                replacement_note =
-                    format!(", replacing the template of that name ({})", replaced.id);
-            }
-        }
+        let voting = describe_voting(state, caller, approval, log_time);
+        let description = if approval.status == ApprovalStatus::Pending {
+            summary::describe_request(&request) + &voting.replacement_note
+        } else {
+            summary::describe_past_request(&request)
+        };
 
         // Report the credentials with which another person could be acting as a requester.
         let requesters = std::iter::once(&request.principal).chain(&approval.excluded_voters);
@@ -288,21 +306,15 @@ impl AdminHandler {
         }
 
         let membership = state.membership_granted_by(approval, log_time);
-        let description = if is_pending {
-            summary::describe_request(&request) + &replacement_note
-        } else {
-            summary::describe_past_request(&request)
-        };
-
         v1::Approval {
             credential_holders,
-            waits_for,
+            waits_for: voting.waits_for,
             access_ends_at_micros: membership.map_or(0, |membership| membership.until.0),
             summary: description,
             danger: summary::describe_danger(&request).unwrap_or_default(),
             consequence: summary::describe_effect(&request),
             link: approval_link(self.notifier.console_url.as_deref(), approval),
-            cannot_vote_reason,
+            cannot_vote_reason: voting.cannot_vote_reason,
             ..wire
         }
     }

@@ -58,6 +58,22 @@ impl From<RotationError> for Status {
 type MembershipResult<T> = Result<T, RaftError<Types, ClientWriteError<Types>>>;
 
 impl ClusterHandler {
+    /// Submits a `join` command whose token is not valid. That succeeds only as the retry of an
+    /// earlier request, whose outcome it returns.
+    async fn retry_join(&self, join: Command) -> Result<CommandOutcome, Status> {
+        let outcome =
+            self.leader.submit(ActorName::System, join).await.map_err(|e| to_status(&e))?;
+
+        // C6: retrying an earlier request must not readmit a node that has since been removed.
+        let state = self.leader.state();
+        if joined_node_id(&outcome).is_some_and(|id| state.log.nodes.removed.contains(&id)) {
+            return Err(Status::permission_denied(
+                "this node was removed; invite it again with `writ cluster invite`",
+            ));
+        }
+        Ok(outcome)
+    }
+
     /// Runs a membership change after the earlier ones have finished.
     async fn change_membership<T>(
         &self,
@@ -189,55 +205,39 @@ impl ClusterService for ClusterHandler {
         let hash = EventHash::digest(join_token.trim().as_bytes());
         let nodes = self.leader.cluster_view().borrow().nodes.clone();
         let highest_node_id = nodes.keys().last().copied().unwrap_or(self.identity.id);
-
-        let submit_join = || {
-            let join = cluster::ClusterCommand::JoinNode {
-                hash,
-                address: address.clone(),
-                highest_node_id,
-            };
-            self.leader.submit(ActorName::System, Command::Cluster(join))
-        };
+        let join = Command::Cluster(cluster::ClusterCommand::JoinNode {
+            hash,
+            address: address.clone(),
+            highest_node_id,
+        });
 
         // Without a valid token only a retry can succeed, so find that out before doing any work.
         let is_token_valid = self.leader.state().log.nodes.invitations.contains_key(&hash);
-        let mut retried_join = None;
-        if !is_token_valid {
-            let outcome = submit_join().await.map_err(|e| to_status(&e))?;
-            retried_join = Some(outcome);
-        }
-
-        // C6: retrying an earlier request must not readmit a node that has since been removed.
-        let removed = &self.leader.state().log.nodes.removed;
-        let earlier_id = retried_join.as_ref().and_then(joined_node_id);
-        if earlier_id.is_some_and(|id| removed.contains(&id)) {
-            return Err(Status::permission_denied(
-                "this node was removed; invite it again with `writ cluster invite`",
-            ));
-        }
+        let earlier_outcome =
+            if is_token_valid { None } else { Some(self.retry_join(join.clone()).await?) };
 
         // Encrypt the keys first, so that a failure here does not consume the token.
         let keys =
             backup::encrypt_keys(&self.local.data_dir, &recipient).map_err(invalid_argument)?;
         raft::snapshot_and_purge(self.leader.raft()).await.map_err(Status::unavailable)?;
 
-        // The address must be unused, except on a retry, whose first attempt may have taken it.
-        let address_holder = nodes.iter().find(|(_, node_address)| **node_address == address);
-        if retried_join.is_none()
-            && let Some((id, _)) = address_holder
-        {
-            return Err(Status::already_exists(format!(
-                "node {id} already uses the address {address}; choose another host name or port, or, if that node no longer exists, run `writ cluster remove {id}` first"
-            )));
-        }
-
-        // Record the join, which assigns the node's id. The node starts as a Raft learner.
-        let outcome = match retried_join {
+        // Record the join, which assigns the node's id. A retry skips the check of the address,
+        // because its first attempt may have taken it.
+        let outcome = match earlier_outcome {
             Some(outcome) => outcome,
-            None => submit_join().await.map_err(|e| to_status(&e))?,
+            None => {
+                if let Some((id, _)) = nodes.iter().find(|(_, taken)| **taken == address) {
+                    return Err(Status::already_exists(format!(
+                        "node {id} already uses the address {address}; choose another host name or port, or, if that node no longer exists, run `writ cluster remove {id}` first"
+                    )));
+                }
+                self.leader.submit(ActorName::System, join).await.map_err(|e| to_status(&e))?
+            }
         };
         let id = joined_node_id(&outcome)
             .ok_or_else(|| Status::internal("no id was assigned to the node"))?;
+
+        // The node starts as a Raft learner.
         let node = BasicNode { addr: address };
         let wait_until_caught_up = false;
         let add_learner = self.leader.raft().add_learner(id, node, wait_until_caught_up);

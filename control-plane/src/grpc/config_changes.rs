@@ -105,38 +105,47 @@ impl AdminHandler {
             }
         };
 
-        // The approvers of a policy change need a diff and a plan. If the same change is already
-        // pending, it keeps its plan.
+        // The approvers of a policy change need a plan and a diff.
         if let Some(proposed) = unapproved.change.policies.clone() {
-            let state = self.leader.state();
-            let pending_change = state
-                .find_pending_config_change(unapproved.digest, self.leader.log_time())
-                .and_then(|approval| approval.request.config());
-            let plan = match pending_change {
-                Some(change) => change.plan.clone(),
-                None => plan,
-            };
-            if plan.is_empty() {
-                let message =
-                    "a second administrator must approve this policy; send it with its plan";
-                return Err(pending_approval_error(message.to_owned(), ""));
-            }
+            unapproved.change.plan = self.choose_policy_plan(unapproved.digest, plan)?;
             unapproved.change.diff = self.policy_diff(policies_in_force.to_vec(), proposed).await?;
-            unapproved.change.plan = plan;
         }
 
         // Request the approval. The call fails either way, because nothing has changed yet.
         let request_id = self.request_change_approval(caller, command, unapproved).await?;
-        if let Some(id) = request_id
-            && let Some(approval) = self.leader.state().approvals.get(&id)
-        {
-            return Err(request_status_error(
-                &self.leader.state(),
-                self.leader.log_time(),
-                approval,
-            ));
+        Err(self.awaiting_approval_error(request_id.as_ref()))
+    }
+
+    /// Returns the plan for the policy change with this `digest`. A change that is already pending
+    /// keeps its plan. Fails if there is no plan.
+    fn choose_policy_plan(
+        &self,
+        digest: BindingDigest,
+        callers_plan: String,
+    ) -> Result<String, Status> {
+        let state = self.leader.state();
+        let pending_change = state
+            .find_pending_config_change(digest, self.leader.log_time())
+            .and_then(|approval| approval.request.config());
+        let plan = match pending_change {
+            Some(change) => change.plan.clone(),
+            None => callers_plan,
+        };
+        if plan.is_empty() {
+            let message = "a second administrator must approve this policy; send it with its plan";
+            return Err(pending_approval_error(message.to_owned(), ""));
         }
-        Err(Status::aborted("the request was just decided; see `writ approvals list --all`"))
+        Ok(plan)
+    }
+
+    /// Returns the error that tells an author about the request that was just made for them.
+    fn awaiting_approval_error(&self, request_id: Option<&ApprovalId>) -> Status {
+        if let Some(id) = request_id
+            && let Some(approval) = self.leader.state().approvals.get(id)
+        {
+            return request_status_error(&self.leader.state(), self.leader.log_time(), approval);
+        }
+        Status::aborted("the request was just decided; see `writ approvals list --all`")
     }
 
     /// Returns the result of a command. If this is the retry of a call that made an approval

@@ -3,6 +3,7 @@
 //! The receiving node limits the request's size and routes it. The answering node authorizes it, on its own state.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -52,6 +53,12 @@ pub(crate) struct CallGuard {
     pub(crate) unauthenticated: Arc<UnauthenticatedConnections>,
 }
 
+/// Returns the remote address of the TLS connection on which `request` arrived, if any.
+fn peer_address(request: &http::Request<Body>) -> Option<SocketAddr> {
+    let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?;
+    connection.get_ref().remote_addr()
+}
+
 fn presented_credentials(request: &http::Request<Body>) -> PresentedCredentials {
     let client = request.extensions().get::<OriginalClient>();
     let certificate = client.map_or_else(|| peer_certificate(request), |it| it.certificate.clone());
@@ -77,65 +84,83 @@ impl CallGuard {
         mut request: http::Request<Body>,
     ) -> Result<GrpcResponseFuture, Status> {
         let operation = operations::find(request.uri().path()).ok_or_else(unknown_method_error)?;
-        let authenticator = &self.handlers.authenticator;
 
-        // A call that is not local may have been forwarded by another node on a client's behalf.
-        let is_local = operation.routing == Routing::Local;
-        if !is_local {
-            self.forwarder.identify_client(&mut request)?;
-        }
-
-        let authenticate =
-            || authenticator.authenticate(operation, &presented_credentials(&request));
-        let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
-        let peer = connection.and_then(|connection| connection.get_ref().remote_addr());
-
-        // Apply the rate limit, unless the node that forwarded the call has already done so.
-        let original_client = request.extensions().get::<OriginalClient>();
-        let is_forwarded = original_client.is_some_and(|client| client.relayed);
-        if !is_forwarded {
-            let client_ip = match peer {
-                Some(address) => Some(address.ip()),
-                None => writ_node::client_address::current_http_client_ip(),
-            };
-            if let Some(client_ip) = client_ip {
-                self.login_limit.check_rate_limit(
-                    operation,
-                    client_ip,
-                    std::time::Instant::now(),
-                )?;
-            }
-        }
-
-        // Only an authenticated connection may stay open. A delegation's token does not count.
-        if let Some(address) = peer
-            && self.unauthenticated.contains(address)
-        {
-            let may_stay_open = match authenticate() {
-                Ok(RequestSender::Principal(caller)) => caller.delegation().is_none(),
-                Ok(RequestSender::Machine(_)) => true,
-                _ => false,
-            };
-            if may_stay_open {
-                self.unauthenticated.mark_authenticated(address);
-            }
-        }
-
-        // Choose the size limit. A local call is authorized before its body is read. For any other
-        // call that allows a large body, the limit depends on the sender.
-        let size = if is_local || operation.size == SizeLimit::Small {
-            operation.size
-        } else {
-            authenticator.request_size_limit(operation, authenticate())?
-        };
-
-        let mut service =
-            AuthorizingService { handlers: Arc::clone(&self.handlers), operation, size };
-        if is_local {
+        // A local call is authorized before its body is read, so it may have its full size.
+        if operation.routing == Routing::Local {
+            self.check_rate_limit(operation, &request)?;
+            self.keep_connection_if_authenticated(operation, &request);
+            let handlers = Arc::clone(&self.handlers);
+            let mut service = AuthorizingService { handlers, operation, size: operation.size };
             return Ok(service.call(request));
         }
+
+        // Any other call may have been forwarded by another node on a client's behalf.
+        self.forwarder.identify_client(&mut request)?;
+        self.check_rate_limit(operation, &request)?;
+        self.keep_connection_if_authenticated(operation, &request);
+
+        let size = self.size_limit_for_sender(operation, &request)?;
+        let service = AuthorizingService { handlers: Arc::clone(&self.handlers), operation, size };
         let bytes_max = size.bytes() + MESSAGE_HEADER_BYTES;
         Ok(self.forwarder.serve_or_forward(service, request, operation.routing, bytes_max))
+    }
+
+    /// Applies the rate limit for logins, unless a node that forwarded the call has done so.
+    fn check_rate_limit(
+        &self,
+        operation: &Operation,
+        request: &http::Request<Body>,
+    ) -> Result<(), Status> {
+        let original_client = request.extensions().get::<OriginalClient>();
+        if original_client.is_some_and(|client| client.relayed) {
+            return Ok(());
+        }
+
+        let client_ip = match peer_address(request) {
+            Some(address) => Some(address.ip()),
+            None => writ_node::client_address::current_http_client_ip(),
+        };
+        let Some(client_ip) = client_ip else { return Ok(()) };
+        self.login_limit.check_rate_limit(operation, client_ip, std::time::Instant::now())
+    }
+
+    /// Lets the request's connection stay open if the request authenticates it. A delegation's
+    /// token does not count.
+    fn keep_connection_if_authenticated(
+        &self,
+        operation: &Operation,
+        request: &http::Request<Body>,
+    ) {
+        let Some(address) = peer_address(request) else { return };
+        if !self.unauthenticated.contains(address) {
+            return;
+        }
+
+        let credentials = presented_credentials(request);
+        let may_stay_open = match self.handlers.authenticator.authenticate(operation, &credentials)
+        {
+            Ok(RequestSender::Principal(caller)) => caller.delegation().is_none(),
+            Ok(RequestSender::Machine(_)) => true,
+            _ => false,
+        };
+        if may_stay_open {
+            self.unauthenticated.mark_authenticated(address);
+        }
+    }
+
+    /// Returns the size limit for the request's body. If the operation allows a large body, the
+    /// limit depends on the sender.
+    fn size_limit_for_sender(
+        &self,
+        operation: &Operation,
+        request: &http::Request<Body>,
+    ) -> Result<SizeLimit, Status> {
+        if operation.size == SizeLimit::Small {
+            return Ok(SizeLimit::Small);
+        }
+        let authenticator = &self.handlers.authenticator;
+        let sender = authenticator.authenticate(operation, &presented_credentials(request));
+        authenticator.request_size_limit(operation, sender)
     }
 }
 

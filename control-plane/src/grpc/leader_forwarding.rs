@@ -298,59 +298,59 @@ impl LeaderForwarder {
         let client = parts.extensions.get::<OriginalClient>().cloned().unwrap_or_default();
 
         // Buffer the body, so that it can be sent again. A stream can be sent only once.
-        let mut request_body = if routing == Routing::LeaderStream {
+        let mut body = if routing == Routing::LeaderStream {
             ForwardedBody::Stream(Some(body))
         } else {
-            let bytes = read_body(body, bytes_max).await?;
-            ForwardedBody::Whole(bytes)
+            ForwardedBody::Whole(read_body(body, bytes_max).await?)
         };
 
-        // Choose how long to wait for a leader. The wait is short if this node can answer by
-        // itself, or if the client sent a request id and will retry on another node.
+        // The wait for a leader is short if this node can answer by itself, or if the client sent a
+        // request id and will retry on another node.
         let may_serve_locally = routing == Routing::LeaderOrLocal && !client.relayed;
-        let has_request_id = request_id(&parts.headers).is_some();
         let timeout = if may_serve_locally {
             STATUS_LEADER_WAIT_TIMEOUT
-        } else if has_request_id {
+        } else if request_id(&parts.headers).is_some() {
             RETRYABLE_LEADER_WAIT_TIMEOUT
         } else {
             LEADER_WAIT_TIMEOUT
         };
         let deadline = Instant::now() + timeout;
 
-        // Every attempt carries the same request id, so that the leader can recognize a retry.
-        if !has_request_id {
+        let key = self.prepare_deduplication(&mut parts, &client, &body)?;
+        let answer = self
+            .retry_until_leader_replies(&mut service, &parts, &mut body, &key, &client, deadline)
+            .await;
+
+        // If no leader replied, this node answers where that is allowed.
+        if may_serve_locally && is_retryable(&answer) {
+            parts.extensions.insert(NoLeaderMarker);
+            let request = http::Request::from_parts(parts, body.clone_or_take_body());
+            return Ok(self.serve_locally(&mut service, request, &key).await);
+        }
+        Ok(answer)
+    }
+
+    /// Gives the request an id if it has none, so that the leader can recognize a retry. Returns
+    /// the key that identifies the request across its attempts.
+    fn prepare_deduplication(
+        &self,
+        parts: &mut http::request::Parts,
+        client: &OriginalClient,
+        body: &ForwardedBody,
+    ) -> Result<RequestDigest, Status> {
+        if request_id(&parts.headers).is_none() {
             let new_id = http::HeaderValue::from_str(&self.ids.new_secret("req"))
                 .map_err(|_| Status::internal("could not create a request id"))?;
             parts.headers.insert(REQUEST_ID_HEADER, new_id);
         }
-        let dedup_key = match &request_body {
-            ForwardedBody::Whole(body) => request_dedup_key(&parts, &client, body),
+
+        Ok(match body {
+            ForwardedBody::Whole(bytes) => request_dedup_key(parts, client, bytes),
             // A stream is never retried, so its key is random.
             ForwardedBody::Stream(_) => {
                 RequestDigest::from_hasher(Sha256::new_with_prefix(self.ids.new_secret("stream")))
             }
-        };
-
-        let answer = self
-            .retry_until_leader_replies(
-                &mut service,
-                &parts,
-                &mut request_body,
-                &dedup_key,
-                &client,
-                deadline,
-            )
-            .await;
-        let falls_back_to_local = may_serve_locally && is_retryable(&answer);
-        if !falls_back_to_local {
-            return Ok(answer);
-        }
-
-        // No leader replied, so this node answers.
-        parts.extensions.insert(NoLeaderMarker);
-        let request = http::Request::from_parts(parts, request_body.clone_or_take_body());
-        Ok(self.serve_locally(&mut service, request, &dedup_key).await)
+        })
     }
 
     /// Tries successive leaders until one replies or `deadline` is reached. `dedup_key` identifies

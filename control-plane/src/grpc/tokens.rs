@@ -9,7 +9,7 @@ use tonic::Status;
 use writ_control_core::identity::tokens::OutstandingToken;
 use writ_control_core::{Command, ControlState, Event, IssuedToken, identity};
 use writ_model::ids::PrincipalKind;
-use writ_model::{DurationMs, PrincipalId};
+use writ_model::{DurationMs, PrincipalId, Timestamp};
 use writ_node::token::{Audience, TokenClaims, TokenError};
 use writ_proto::v1;
 
@@ -19,6 +19,31 @@ use crate::grpc::admin_handler::AdminHandler;
 use crate::grpc::watch_streams::StreamAuthorization;
 use crate::operations::READERS;
 use crate::pki::tokens::{TOKEN_LIFETIME_MAX, sign_claims};
+
+/// Returns the claims of the token `issued`, which `caller` has requested at the time `now`.
+fn build_claims(
+    state: &ControlState,
+    caller: &Caller,
+    issued: IssuedToken,
+    now: Timestamp,
+) -> Result<TokenClaims, Status> {
+    let IssuedToken { id, principal, audience, expires_at, .. } = issued;
+    let audience: Audience = audience.parse().map_err(invalid_argument)?;
+    let actor = state
+        .resolve_actor_chain(&principal)
+        .map_err(|e| Status::failed_precondition(e.to_string()))?;
+    if principal != *caller.id() {
+        return Ok(TokenClaims::new(&actor, Some(caller.actor()), audience, now, expires_at, id));
+    }
+
+    let mut claims = TokenClaims::new(&actor, None, audience, now, expires_at, id);
+    if let Some(authentication) = caller.authentication_facts() {
+        // The shared id lets one revocation end everything that a federated login opened.
+        caller.token_id().clone_into(&mut claims.jti);
+        claims.authentication = Some(authentication.clone());
+    }
+    Ok(claims)
+}
 
 impl AdminHandler {
     /// Returns the unexpired issued tokens that `reader` may see.
@@ -52,7 +77,7 @@ impl AdminHandler {
         request: &v1::IssueTokenRequest,
     ) -> Result<v1::IssueTokenReply, Status> {
         let v1::IssueTokenRequest { principal, valid_ms, audience } = request;
-        let mut state = self.leader.state();
+        let state = self.leader.state();
 
         // The token is for the caller, unless the request names another principal.
         let target: PrincipalId = if principal.is_empty() {
@@ -67,19 +92,50 @@ impl AdminHandler {
             check_token_exchange(caller, &audience)?;
         }
 
-        // C6: only a token issued to a service may outlive its issuer's session.
         let now = self.leader.now();
-        let may_outlive_caller = !is_for_caller && target.kind() == PrincipalKind::Service;
+        let expires_at = self.choose_token_expiry(caller, &target, *valid_ms, now)?;
+        let requested = IssuedToken {
+            id: self.ids.new_id("tok", now),
+            principal: target,
+            audience: audience.to_string(),
+            expires_at,
+            delegation: None,
+        };
+
+        // Only a token for another principal is recorded in the log.
+        let (issued, state) = if is_for_caller {
+            (requested, state)
+        } else {
+            self.record_token(caller, requested).await?
+        };
+
+        let expires_at_micros = issued.expires_at.0;
+        let claims = build_claims(&state, caller, issued, now)?;
+        let token =
+            self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
+        Ok(v1::IssueTokenReply { token, expires_at_micros })
+    }
+
+    /// Returns the expiry of a token for `target`. A `valid_ms` of zero means the default lifetime,
+    /// which is shortened to fit. An explicit lifetime that is too long is an error.
+    fn choose_token_expiry(
+        &self,
+        caller: &Caller,
+        target: &PrincipalId,
+        valid_ms: u64,
+        now: Timestamp,
+    ) -> Result<Timestamp, Status> {
+        // C6: only a token issued to a service may outlive its issuer's session.
+        let may_outlive_caller = target != caller.id() && target.kind() == PrincipalKind::Service;
         let latest_expiry = if may_outlive_caller {
             now.plus(TOKEN_LIFETIME_MAX)
         } else {
             caller.token_expires_at()
         };
 
-        // The default lifetime is shortened to fit, but an explicit one that is too long fails.
-        let expires_at = match *valid_ms {
+        let expires_at = match valid_ms {
             0 => now.plus(self.token_valid).min(latest_expiry),
-            valid_ms => now.plus(DurationMs(valid_ms)),
+            _ => now.plus(DurationMs(valid_ms)),
         };
         if expires_at > latest_expiry {
             let minutes = latest_expiry.since(now).0 / 60_000;
@@ -87,36 +143,7 @@ impl AdminHandler {
                 "this token can last {minutes} minutes at most; request a shorter lifetime, or run `writ login` for a new session first"
             )));
         }
-
-        // Only a token for another principal is recorded in the log.
-        let mut issued = IssuedToken {
-            id: self.ids.new_id("tok", now),
-            principal: target,
-            audience: audience.to_string(),
-            expires_at,
-            delegation: None,
-        };
-        if !is_for_caller {
-            (issued, state) = self.record_token(caller, issued).await?;
-        }
-
-        // Build the claims from the recorded values, and sign them.
-        let IssuedToken { id: token_id, principal: target, audience, expires_at, .. } = issued;
-        let audience: Audience = audience.parse().map_err(invalid_argument)?;
-        let actor = state
-            .resolve_actor_chain(&target)
-            .map_err(|e| Status::failed_precondition(e.to_string()))?;
-        let issuer = if is_for_caller { None } else { Some(caller.actor()) };
-        let mut claims = TokenClaims::new(&actor, issuer, audience, now, expires_at, token_id);
-        if is_for_caller && let Some(authentication) = caller.authentication_facts() {
-            // The shared id lets one revocation end everything that a federated login opened.
-            caller.token_id().clone_into(&mut claims.jti);
-            claims.authentication = Some(authentication.clone());
-        }
-
-        let token =
-            self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
-        Ok(v1::IssueTokenReply { token, expires_at_micros: expires_at.0 })
+        Ok(expires_at)
     }
 
     /// Records a token in the log. Returns the token to sign, and a state in which it is outstanding.

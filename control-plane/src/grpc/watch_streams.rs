@@ -132,8 +132,7 @@ pub(crate) fn stream_approvals(
 ) -> WatchStream<v1::Approval> {
     let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
     tokio::spawn(async move {
-        let mut last_progress: BTreeMap<ApprovalId, (ApprovalStatus, usize, u32)> = BTreeMap::new();
-        let mut is_first_pass = true;
+        let mut changes = ApprovalChanges::default();
         loop {
             // Permissions can be revoked while the stream is open, so check them on every pass.
             let current = Arc::clone(&state.borrow_and_update());
@@ -142,37 +141,13 @@ pub(crate) fn stream_approvals(
                 return;
             }
 
-            // Collect the approvals whose progress differs from that of the last pass.
-            let mut updates = Vec::new();
-            for approval in current.approvals.values() {
-                if !is_visible(&current, approval) {
-                    continue;
-                }
-
-                // When many sessions join, report each doubling of their number rather than each
-                // session.
-                let waiting_count = approval.waiters.count_with_status(ApprovalStatus::Pending);
-                let doublings = waiting_count.checked_ilog2().unwrap_or_default();
-                let vote_count = count_votes_and_confirmations(approval);
-                let progress = (approval.status, vote_count, doublings);
-
-                // The first pass remembers every approval but sends only the pending ones.
-                let previous_progress = last_progress.insert(approval.id.clone(), progress);
-                let is_wanted = !is_first_pass || approval.status == ApprovalStatus::Pending;
-                if is_wanted && previous_progress != Some(progress) {
-                    updates.push(approval_to_proto(approval));
-                }
-            }
-
+            let updates = changes.collect_updates(&current, &is_visible);
             for update in updates {
                 if sender.send(Ok(update)).await.is_err() {
                     return;
                 }
             }
 
-            // Forget the approvals that no longer exist, and wait for the next state.
-            last_progress.retain(|id, _| current.approvals.contains_key(id));
-            is_first_pass = false;
             if !wait_for_change(&mut state, &sender, Some(authorization.expires_at), &stop).await {
                 return;
             }
@@ -180,6 +155,47 @@ pub(crate) fn stream_approvals(
     });
 
     ReceiverStream::new(stream)
+}
+
+/// Tracks which approvals have changed between the states that one stream sees.
+#[derive(Default)]
+struct ApprovalChanges {
+    /// The status of each approval, its number of votes, and the logarithm of its waiting sessions.
+    last_progress: BTreeMap<ApprovalId, (ApprovalStatus, usize, u32)>,
+    has_seen_a_state: bool,
+}
+
+impl ApprovalChanges {
+    /// Returns the visible approvals whose progress has changed since the last call. The first call
+    /// returns the pending ones.
+    fn collect_updates(
+        &mut self,
+        state: &ControlState,
+        is_visible: impl Fn(&ControlState, &Approval) -> bool,
+    ) -> Vec<v1::Approval> {
+        let mut updates = Vec::new();
+        for approval in state.approvals.values() {
+            if !is_visible(state, approval) {
+                continue;
+            }
+
+            // When many sessions join, report each doubling of their number rather than each
+            // session.
+            let waiting_count = approval.waiters.count_with_status(ApprovalStatus::Pending);
+            let doublings = waiting_count.checked_ilog2().unwrap_or_default();
+            let progress = (approval.status, count_votes_and_confirmations(approval), doublings);
+
+            let previous_progress = self.last_progress.insert(approval.id.clone(), progress);
+            let is_wanted = self.has_seen_a_state || approval.status == ApprovalStatus::Pending;
+            if is_wanted && previous_progress != Some(progress) {
+                updates.push(approval_to_proto(approval));
+            }
+        }
+
+        self.last_progress.retain(|id, _| state.approvals.contains_key(id));
+        self.has_seen_a_state = true;
+        updates
+    }
 }
 
 /// The parameters of an event log stream.
@@ -208,22 +224,14 @@ pub(crate) fn stream_events(
         let _permit = permit;
         let mut next_seq = EventSeq(from.0.max(1));
         loop {
-            // Permissions can be revoked while the stream is open, so check them for every page.
             let current = Arc::clone(&state.borrow_and_update());
-            if let Err(refusal) = (authorization.check)(&current) {
-                let _ = sender.send(Err(refusal)).await;
-                return;
-            }
-
-            let mut page = match store.read_events(next_seq, PAGE_EVENTS) {
+            let page = match read_authorized_page(&store, next_seq, &current, &authorization) {
                 Ok(page) => page,
-                Err(error) => {
-                    let _ = sender.send(Err(Status::internal(error.to_string()))).await;
+                Err(status) => {
+                    let _ = sender.send(Err(status)).await;
                     return;
                 }
             };
-            // Later events must be authorized against a later state.
-            page.retain(|envelope| envelope.seq <= current.last);
 
             // Only administrators see the locations of databases in the events.
             let is_admin = current.is_member(&reader, &[GROUP_ADMINS]);
@@ -239,19 +247,34 @@ pub(crate) fn stream_events(
             }
 
             // An empty page means that the reader has caught up with the log.
-            if !page.is_empty() {
-                continue;
-            }
-            if !follow {
-                return;
-            }
-            if !wait_for_change(&mut state, &sender, Some(authorization.expires_at), &stop).await {
-                return;
+            if page.is_empty() {
+                let deadline = Some(authorization.expires_at);
+                if !follow || !wait_for_change(&mut state, &sender, deadline, &stop).await {
+                    return;
+                }
             }
         }
     });
 
     ReceiverStream::new(stream)
+}
+
+/// Reads a page of events starting at `from`, if `state` still authorizes the reader.
+fn read_authorized_page(
+    store: &RaftStore,
+    from: EventSeq,
+    state: &Arc<ControlState>,
+    authorization: &StreamAuthorization,
+) -> Result<Vec<writ_control_core::EventEnvelope>, Status> {
+    // Permissions can be revoked while the stream is open, so check them for every page.
+    (authorization.check)(state)?;
+
+    let mut page = store
+        .read_events(from, PAGE_EVENTS)
+        .map_err(|error| Status::internal(error.to_string()))?;
+    // Later events must be authorized against a later state.
+    page.retain(|envelope| envelope.seq <= state.last);
+    Ok(page)
 }
 
 /// Streams the events up to `end` in their stored form.

@@ -64,30 +64,34 @@ impl ScimGateway {
         let metadata = MetadataMap::from_headers(headers);
 
         // Without a valid token the body is not read, and the call only records the refusal.
-        let has_valid_token = has_scim_token(&metadata, &self.leader.state());
-        let mut message = v1::ScimRequest::default();
-        if has_valid_token {
-            let too_large =
-                |_| ScimError::new(413, "the request is too large; send fewer members at once");
-            let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok());
-            message = v1::ScimRequest {
-                method: head.method.to_string(),
-                base_url: format!("{}://{}{PREFIX}", self.scheme, host.unwrap_or("localhost")),
-                path: head.uri.path().strip_prefix(PREFIX).unwrap_or_default().to_owned(),
-                query: head.uri.query().unwrap_or_default().to_owned(),
-                body: axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(too_large)?.into(),
-            };
-        }
-
-        let mut client =
-            AdminServiceClient::new(self.admin).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let grpc_request = tonic::Request::from_parts(metadata, Default::default(), message);
-        let reply = client.scim(grpc_request).await;
-        if !has_valid_token {
+        if !has_scim_token(&metadata, &self.leader.state()) {
+            let _ = self.call_service(metadata, v1::ScimRequest::default()).await;
             return Err(ScimError::unauthorized());
         }
 
-        match reply {
+        let too_large =
+            |_| ScimError::new(413, "the request is too large; send fewer members at once");
+        let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok());
+        let message = v1::ScimRequest {
+            method: head.method.to_string(),
+            base_url: format!("{}://{}{PREFIX}", self.scheme, host.unwrap_or("localhost")),
+            path: head.uri.path().strip_prefix(PREFIX).unwrap_or_default().to_owned(),
+            query: head.uri.query().unwrap_or_default().to_owned(),
+            body: axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(too_large)?.into(),
+        };
+        self.call_service(metadata, message).await
+    }
+
+    /// Calls the gRPC service, and converts a failure of the call to a SCIM error.
+    async fn call_service(
+        self,
+        metadata: MetadataMap,
+        message: v1::ScimRequest,
+    ) -> Result<v1::ScimResponse, ScimError> {
+        let mut client =
+            AdminServiceClient::new(self.admin).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+        let request = tonic::Request::from_parts(metadata, Default::default(), message);
+        match client.scim(request).await {
             Ok(reply) => Ok(reply.into_inner()),
             Err(status) if status.code() == tonic::Code::Unauthenticated => {
                 Err(ScimError::unauthorized())

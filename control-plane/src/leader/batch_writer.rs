@@ -204,18 +204,12 @@ fn decide_batch(
     while batch_bytes < BATCH_BYTES_MAX {
         let Some(mut queued) = waiting.pop_front() else { break };
         queued.submission.at = clock.time(decided.head.log.at);
-
-        // Count the leading commands that depend on neither the events nor the idempotency keys
-        // of this batch.
-        let has_idempotency_key = queued.dedup_key.as_deref().and_then(split_dedup_key).is_some();
-        let are_all_independent = decided.independent_count == decided.commands.len();
-        if decided.batch.events.is_empty() && !has_idempotency_key && are_all_independent {
+        if is_independent_of_batch(&queued, &decided) {
             decided.independent_count += 1;
         }
 
         // A retry gets the result of its first attempt, provided that it is still authorized.
-        let dedup_key = queued.dedup_key.clone();
-        if let Some(key) = &dedup_key
+        if let Some(key) = &queued.dedup_key
             && let Some(previous) = decided.previous_result(key, remembered)
         {
             let answer = reauthorize_retry(&decided.head, &queued, &previous).and(previous);
@@ -223,36 +217,52 @@ fn decide_batch(
             continue;
         }
 
-        let (outcome, events, head) = match decide_one(&decided.head, &queued, peer_level) {
-            Ok(decision) => decision,
-            Err(error) => {
-                decided.commands.push((queued, Err(error)));
-                continue;
+        match decide_one(&decided.head, &queued, peer_level) {
+            Ok((outcome, events, next_state)) => {
+                batch_bytes += events.iter().map(|event| event.stored_json().len()).sum::<usize>();
+                decided.batch.dedup_entries.extend(entry_for_retries(&queued, &outcome, &events));
+                decided.batch.events.extend(events);
+                decided.commands.push((queued, Ok(outcome)));
+                // The next command is decided on the state that this one leaves.
+                decided.head = next_state;
             }
-        };
-
-        // Remember the result for retries. With an idempotency key this applies even if nothing
-        // changed: the client may retry much later, when the command would change something.
-        if let Some(request) = dedup_key
-            && (!events.is_empty() || has_idempotency_key)
-        {
-            decided.batch.dedup_entries.push(DedupEntry {
-                request,
-                events: outcome.events.len(),
-                last: outcome.last,
-                epoch: outcome.epoch,
-                approval: outcome.awaited_approval.clone(),
-            });
+            Err(error) => decided.commands.push((queued, Err(error))),
         }
-
-        // The next command is decided on the state that this one leaves.
-        batch_bytes += events.iter().map(|event| event.stored_json().len()).sum::<usize>();
-        decided.batch.events.extend(events);
-        decided.head = head;
-        decided.commands.push((queued, Ok(outcome)));
     }
 
     decided
+}
+
+/// Returns true if neither `queued` nor any command before it can depend on the events or the
+/// idempotency keys of this batch.
+fn is_independent_of_batch(queued: &QueuedCommand, decided: &DecidedBatch) -> bool {
+    let are_all_independent = decided.independent_count == decided.commands.len();
+    decided.batch.events.is_empty() && !has_idempotency_key(queued) && are_all_independent
+}
+
+/// Returns true if the client sent the command with an idempotency key.
+fn has_idempotency_key(queued: &QueuedCommand) -> bool {
+    queued.dedup_key.as_deref().and_then(split_dedup_key).is_some()
+}
+
+/// Returns the entry from which a retry of the command is answered, if it needs one.
+fn entry_for_retries(
+    queued: &QueuedCommand,
+    outcome: &CommandOutcome,
+    events: &[EventEnvelope],
+) -> Option<DedupEntry> {
+    // With an idempotency key, the result is remembered even if nothing changed. The client may
+    // retry much later, when the command would change something.
+    if events.is_empty() && !has_idempotency_key(queued) {
+        return None;
+    }
+    Some(DedupEntry {
+        request: queued.dedup_key.clone()?,
+        events: outcome.events.len(),
+        last: outcome.last,
+        epoch: outcome.epoch,
+        approval: outcome.awaited_approval.clone(),
+    })
 }
 
 impl BatchWriter {
@@ -271,27 +281,7 @@ impl BatchWriter {
                 waiting.extend(received);
             }
 
-            // The closure owns its inputs, because it may run on another thread. It also returns
-            // the commands that did not fit in the batch.
-            let state = Arc::clone(&self.state.borrow());
-            let clock = Arc::clone(&self.clock);
-            let remembered = self.outcomes.clone();
-            let peer_level = self.peer_level.clone();
-            let is_quick =
-                waiting.len() == 1 && waiting.iter().all(QueuedCommand::can_decide_inline);
-            let decide_next_batch = move || {
-                let decided = decide_batch(state, &clock, &remembered, &peer_level, &mut waiting);
-                (decided, waiting)
-            };
-
-            // Deciding can be slow, and Raft needs the runtime's threads. Only a single quick
-            // command is therefore decided on this thread.
-            let result = if is_quick {
-                catch_unwind(AssertUnwindSafe(decide_next_batch)).ok()
-            } else {
-                tokio::task::spawn_blocking(decide_next_batch).await.ok()
-            };
-            let Some((decided, undecided)) = result else {
+            let Some((decided, undecided)) = self.decide_next_batch(waiting).await else {
                 tracing::error!(
                     "deciding a batch of commands panicked; their senders are told that the outcome is unknown"
                 );
@@ -300,17 +290,43 @@ impl BatchWriter {
             };
             waiting = undecided;
 
-            // If another batch was applied first, these commands return to the front of the queue
-            // and are decided again.
             let is_last_attempt = attempts == ATTEMPTS_MAX;
-            let Some(superseded) = self.commit_and_reply(decided, is_last_attempt).await else {
+            if let Some(superseded) = self.commit_and_reply(decided, is_last_attempt).await {
+                // Another batch was applied first, so these commands must be decided again.
+                attempts += 1;
+                for command in superseded.into_iter().rev() {
+                    waiting.push_front(command);
+                }
+            } else {
                 attempts = 0;
-                continue;
-            };
-            attempts += 1;
-            for command in superseded.into_iter().rev() {
-                waiting.push_front(command);
             }
+        }
+    }
+
+    /// Decides one batch, and returns it with the commands that did not fit in it. Returns `None`
+    /// if deciding panicked.
+    async fn decide_next_batch(
+        &self,
+        mut waiting: VecDeque<QueuedCommand>,
+    ) -> Option<(DecidedBatch, VecDeque<QueuedCommand>)> {
+        let is_quick = waiting.len() == 1 && waiting.iter().all(QueuedCommand::can_decide_inline);
+
+        // The closure owns its inputs, because it may run on another thread.
+        let state = Arc::clone(&self.state.borrow());
+        let clock = Arc::clone(&self.clock);
+        let remembered = self.outcomes.clone();
+        let peer_level = self.peer_level.clone();
+        let work = move || {
+            let decided = decide_batch(state, &clock, &remembered, &peer_level, &mut waiting);
+            (decided, waiting)
+        };
+
+        // Deciding can be slow, and Raft needs the runtime's threads. Only a single quick command
+        // is therefore decided on this thread.
+        if is_quick {
+            catch_unwind(AssertUnwindSafe(work)).ok()
+        } else {
+            tokio::task::spawn_blocking(work).await.ok()
         }
     }
 

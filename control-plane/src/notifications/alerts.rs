@@ -19,56 +19,75 @@ const GAP_ALERT_INTERVAL_MIN: DurationMs = DurationMs::from_seconds(10 * 60);
 
 /// Checks the edges until the future is dropped. Call this when the node has become the leader.
 pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
-    // When this leader first expected each edge. Edges need time to find a new leader, and a new
-    // edge needs time to connect.
-    let mut expected_since: HashMap<EdgeId, Timestamp> = HashMap::new();
-    // When each edge last had an alert about a gap in its audit records.
-    let mut gap_alerts: HashMap<EdgeId, Timestamp> = HashMap::new();
-
+    let mut watcher = EdgeWatcher::default();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let state = leader.state();
         let now = leader.now();
-        let notifications = &state.log.notifications;
-        if notifications.channels.is_empty() {
+        if state.log.notifications.channels.is_empty() {
             continue;
         }
 
-        // Forget removed edges, and gap alerts that are old enough to allow another one.
-        expected_since.retain(|name, _| state.nodes.contains_key(name));
-        gap_alerts.retain(|_, at| now.since(*at) < GAP_ALERT_INTERVAL_MIN);
-
-        let mut commands = Vec::new();
-        for (name, node) in state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge) {
-            let edge = name.clone();
-            let (last_seen, last_gap) = fleet.last_report_and_audit_gap_times(name);
-            let first_expected_at = *expected_since.entry(edge.clone()).or_insert(now);
-            let is_overdue = now.since(first_expected_at) > EDGE_SILENCE_TIMEOUT;
-            let is_reporting = last_seen.is_some_and(|at| now.since(at) <= EDGE_SILENCE_TIMEOUT);
-
-            // Report each gap once, and not while this edge has a recent gap alert.
-            if let Some(gap_at) = last_gap
-                && notifications.gaps.get(name) != Some(&gap_at)
-                && !gap_alerts.contains_key(name)
-            {
-                gap_alerts.insert(edge.clone(), now);
-                commands.push(NotificationCommand::ReportGap { edge: edge.clone(), at: gap_at });
-            }
-
-            // Report changes between silent and reporting. A drained edge is expected to stop.
-            let was_silent = notifications.silent_edges.contains(name);
-            let is_silent = is_overdue && !is_reporting && node.drain.is_none();
-            if was_silent && is_reporting {
-                commands.push(NotificationCommand::ReportRecovery { edge });
-            } else if !was_silent && is_silent {
-                commands.push(NotificationCommand::ReportSilence { edge });
-            }
-        }
-
-        for command in commands {
+        let alerts = watcher.due_alerts(&state, fleet, now);
+        for command in alerts {
             if let Err(error) = leader.submit(ActorName::System, command.into()).await {
                 tracing::warn!(%error, "could not record an alert");
             }
         }
+    }
+}
+
+/// What a leader remembers between its checks of the edges.
+#[derive(Default)]
+struct EdgeWatcher {
+    /// When this leader first expected each edge. Edges need time to find a new leader, and a new
+    /// edge needs time to connect.
+    expected_since: HashMap<EdgeId, Timestamp>,
+    /// When each edge last had an alert about a gap in its audit records.
+    gap_alerts: HashMap<EdgeId, Timestamp>,
+}
+
+impl EdgeWatcher {
+    /// Returns the commands that report new audit gaps, silent edges and recovered edges.
+    fn due_alerts(
+        &mut self,
+        state: &writ_control_core::ControlState,
+        fleet: &FleetTracker,
+        now: Timestamp,
+    ) -> Vec<NotificationCommand> {
+        // Forget removed edges, and gap alerts that are old enough to allow another one.
+        self.expected_since.retain(|name, _| state.nodes.contains_key(name));
+        self.gap_alerts.retain(|_, at| now.since(*at) < GAP_ALERT_INTERVAL_MIN);
+
+        let notifications = &state.log.notifications;
+        let mut commands = Vec::new();
+        for (name, node) in state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge) {
+            let (last_seen, last_gap) = fleet.last_report_and_audit_gap_times(name);
+
+            // Report each gap once, and not while this edge has a recent gap alert.
+            if let Some(gap_at) = last_gap
+                && notifications.gaps.get(name) != Some(&gap_at)
+                && !self.gap_alerts.contains_key(name)
+            {
+                self.gap_alerts.insert(name.clone(), now);
+                commands.push(NotificationCommand::ReportGap { edge: name.clone(), at: gap_at });
+            }
+
+            // An edge is silent if it has had time to connect but has no recent report. A drained
+            // edge is expected to stop.
+            let first_expected_at = *self.expected_since.entry(name.clone()).or_insert(now);
+            let had_time_to_connect = now.since(first_expected_at) > EDGE_SILENCE_TIMEOUT;
+            let is_reporting = last_seen.is_some_and(|at| now.since(at) <= EDGE_SILENCE_TIMEOUT);
+            let is_silent = had_time_to_connect && !is_reporting && node.drain.is_none();
+
+            // Only a change between silent and reporting is reported.
+            let was_silent = notifications.silent_edges.contains(name);
+            if was_silent && is_reporting {
+                commands.push(NotificationCommand::ReportRecovery { edge: name.clone() });
+            } else if !was_silent && is_silent {
+                commands.push(NotificationCommand::ReportSilence { edge: name.clone() });
+            }
+        }
+        commands
     }
 }

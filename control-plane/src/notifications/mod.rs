@@ -250,16 +250,7 @@ impl Notifier {
                 Ok(state) => Arc::clone(&state),
                 Err(error) => return Err(error.to_string()),
             };
-
-            let store = Arc::clone(&self.store);
-            let from = EventSeq(delivered.0 + 1);
-            let read_task =
-                tokio::task::spawn_blocking(move || store.read_events(from, PAGE_EVENTS));
-            let read_result = read_task.await.map_err(|e| e.to_string())?;
-            let page = read_result.map_err(|e| e.to_string())?;
-            if page.is_empty() {
-                return Err(format!("event {from} could not be read"));
-            }
+            let page = self.read_page_after(*delivered).await?;
 
             // Deliver the messages of each event, in the order of the log.
             let mut has_sent = false;
@@ -273,19 +264,34 @@ impl Notifier {
                 *delivered = envelope.seq;
             }
 
-            // Save the cursor in the log after any message, so that a new leader does not repeat
-            // it. Saving it now and then without a message bounds what a new leader reads again.
+            // Save the cursor after any message, so that a new leader does not repeat it. Saving
+            // it now and then without a message bounds what a new leader reads again.
             let unsaved_count = delivered.0 - saved_cursor.0;
             if has_sent || unsaved_count >= CURSOR_LAG_EVENTS_MAX {
-                let name = channel.name.clone();
-                let advance = NotificationCommand::AdvanceChannel { name, delivered: *delivered };
-                self.leader
-                    .submit(ActorName::System, advance.into())
-                    .await
-                    .map_err(|e| e.to_string())?;
+                self.save_cursor(channel, *delivered).await?;
                 saved_cursor = *delivered;
             }
         }
+    }
+
+    /// Reads a page of the events that follow `last`. Fails if there is none.
+    async fn read_page_after(&self, last: EventSeq) -> Result<Vec<EventEnvelope>, String> {
+        let store = Arc::clone(&self.store);
+        let from = EventSeq(last.0 + 1);
+        let read_task = tokio::task::spawn_blocking(move || store.read_events(from, PAGE_EVENTS));
+        let read_result = read_task.await.map_err(|e| e.to_string())?;
+        let page = read_result.map_err(|e| e.to_string())?;
+        if page.is_empty() {
+            return Err(format!("event {from} could not be read"));
+        }
+        Ok(page)
+    }
+
+    /// Records in the log that `channel` has handled the events up to `delivered`.
+    async fn save_cursor(&self, channel: &Channel, delivered: EventSeq) -> Result<(), String> {
+        let advance = NotificationCommand::AdvanceChannel { name: channel.name.clone(), delivered };
+        self.leader.submit(ActorName::System, advance.into()).await.map_err(|e| e.to_string())?;
+        Ok(())
     }
 
     /// Retries until the target accepts or refuses `delivery`, or its event is too old.

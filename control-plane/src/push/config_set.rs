@@ -332,61 +332,79 @@ fn encode_resources(
     previous: Option<&ConfigSet>,
 ) -> BTreeMap<Arc<str>, EncodedResource> {
     let mut encoder = ResourceEncoder { previous, resources: BTreeMap::new() };
-
-    // Principals and classifications are numerous, so unchanged ones keep their encoding from
-    // `previous`. The first closure finds the old value, and the second converts a new one.
-    for (id, principal) in state.principals.iter() {
-        encoder.put_or_reuse(
-            format!("principal/{id}"),
-            principal,
-            |state| state.principals.get(id),
-            |principal| Kind::Principal(principal.into()),
-        );
-    }
+    put_principals(&mut encoder, state);
 
     let mut config = state.base_config(environment);
     if let Some(environment) = environment {
-        for (database_key, name, columns) in state.classifications_of(environment) {
-            encoder.put_or_reuse(
-                format!("classification/{name}"),
-                columns,
-                |state| state.classifications.get(database_key),
-                |columns| {
-                    let columns =
-                        columns.effective_classifications().iter().map(Into::into).collect();
-                    let database = name.to_string();
-                    Kind::Classification(v1::DatabaseClassification { database, columns })
-                },
-            );
-        }
-
-        // Edges receive the password verifiers of their own environment only.
-        let sealer = &keys.current_key_set().password_sealer;
-        let applies_here = |passwords: &ServicePasswords| {
-            passwords.list.iter().any(|password| password.is_for_environment(environment))
-        };
-        config.passwords = state
-            .passwords
-            .iter()
-            .filter(|(_, passwords)| applies_here(passwords))
-            .map(|(id, passwords)| {
-                (id.clone(), sealer.decrypt_verifiers(id, passwords, environment))
-            })
-            .collect();
-        config.mock_salts =
-            if config.passwords.is_empty() { None } else { Some(sealer.mock_salt_secret()) };
-
-        // They receive the key of the disclosure index only if the index covers some tags.
-        let settings = state.log.monitoring.disclosure_index.to_value();
-        config.disclosure_index = if settings.tags.is_empty() {
-            None
-        } else {
-            Some(DisclosureIndex { settings, key: sealer.disclosure_key(environment) })
-        };
+        put_classifications(&mut encoder, state, environment);
+        add_edge_secrets(&mut config, keys, state, environment);
     }
 
     put_base_resources(&mut encoder, &config);
     encoder.resources
+}
+
+/// Adds the stored principals. They are numerous, so unchanged ones keep their previous encoding.
+fn put_principals(encoder: &mut ResourceEncoder<'_>, state: &ControlState) {
+    for (id, principal) in state.principals.iter() {
+        encoder.put_or_reuse(
+            format!("principal/{id}"),
+            principal,
+            |old_state| old_state.principals.get(id),
+            |principal| Kind::Principal(principal.into()),
+        );
+    }
+}
+
+/// Adds the classifications of an environment. Unchanged ones keep their previous encoding.
+fn put_classifications(
+    encoder: &mut ResourceEncoder<'_>,
+    state: &ControlState,
+    environment: &EnvironmentName,
+) {
+    for (database_key, name, columns) in state.classifications_of(environment) {
+        encoder.put_or_reuse(
+            format!("classification/{name}"),
+            columns,
+            |old_state| old_state.classifications.get(database_key),
+            |columns| {
+                let columns = columns.effective_classifications().iter().map(Into::into).collect();
+                let database = name.to_string();
+                Kind::Classification(v1::DatabaseClassification { database, columns })
+            },
+        );
+    }
+}
+
+/// Adds to `config` the secrets that the edges of `environment` need.
+fn add_edge_secrets(
+    config: &mut EdgeConfig,
+    keys: &ControlPlaneKeys,
+    state: &ControlState,
+    environment: &EnvironmentName,
+) {
+    let sealer = &keys.current_key_set().password_sealer;
+
+    // Edges receive the password verifiers of their own environment only.
+    let applies_here = |passwords: &ServicePasswords| {
+        passwords.list.iter().any(|password| password.is_for_environment(environment))
+    };
+    config.passwords = state
+        .passwords
+        .iter()
+        .filter(|(_, passwords)| applies_here(passwords))
+        .map(|(id, passwords)| (id.clone(), sealer.decrypt_verifiers(id, passwords, environment)))
+        .collect();
+    config.mock_salts =
+        if config.passwords.is_empty() { None } else { Some(sealer.mock_salt_secret()) };
+
+    // They receive the key of the disclosure index only if the index covers some tags.
+    let settings = state.log.monitoring.disclosure_index.to_value();
+    config.disclosure_index = if settings.tags.is_empty() {
+        None
+    } else {
+        Some(DisclosureIndex { settings, key: sealer.disclosure_key(environment) })
+    };
 }
 
 /// Adds all resources except the numerous ones: stored principals and classifications.

@@ -234,19 +234,7 @@ impl ConfigPublisher {
         let is_scim_sync =
             published.as_ref().is_some_and(|set| has_scim_changes(set.state(), &state));
 
-        // Encoding thousands of principals is slow, and Raft needs the runtime's threads.
-        let keys = Arc::clone(&self.keys);
-        let set_environment = environment.clone();
-        let build_task = tokio::task::spawn_blocking(move || {
-            let environment = set_environment.as_ref();
-            let mut previous = published;
-            for missed in recent {
-                let set = ConfigSet::build(&keys, environment, missed, previous.as_deref());
-                previous = Some(Arc::new(set));
-            }
-            Arc::new(ConfigSet::build(&keys, environment, state, previous.as_deref()))
-        });
-        let set = match build_task.await {
+        let set = match self.spawn_build(environment.clone(), published, recent, state).await {
             Ok(set) => set,
             Err(error) => {
                 tracing::error!(%error, "could not build a configuration; retrying");
@@ -254,17 +242,40 @@ impl ConfigPublisher {
                 return;
             }
         };
-
         if let Some(feed) = self.feeds.lock().get(&environment) {
             feed.send_modify(|feed| feed.replace_config_set(set, environment.as_ref()));
         }
 
-        // A SCIM sync changes one user per request. A pause collects several changes in one set.
         if is_scim_sync {
-            // The feeds take turns, so they share the pause.
-            let feed_count = u32::try_from(self.feeds.lock().len()).unwrap_or(u32::MAX);
-            tokio::time::sleep(SCIM_BATCHING_DELAY / feed_count.max(1)).await;
+            self.pause_for_more_scim_changes().await;
         }
+    }
+
+    /// Builds the sets for the `missed` states and then for `latest`, each on the one before.
+    fn spawn_build(
+        &self,
+        environment: Option<EnvironmentName>,
+        mut previous: Option<Arc<ConfigSet>>,
+        missed: VecDeque<Arc<ControlState>>,
+        latest: Arc<ControlState>,
+    ) -> tokio::task::JoinHandle<Arc<ConfigSet>> {
+        // Encoding thousands of principals is slow, and Raft needs the runtime's threads.
+        let keys = Arc::clone(&self.keys);
+        tokio::task::spawn_blocking(move || {
+            let environment = environment.as_ref();
+            for state in missed {
+                let set = ConfigSet::build(&keys, environment, state, previous.as_deref());
+                previous = Some(Arc::new(set));
+            }
+            Arc::new(ConfigSet::build(&keys, environment, latest, previous.as_deref()))
+        })
+    }
+
+    /// Pauses to collect several changes in one set, because SCIM changes one user per request.
+    async fn pause_for_more_scim_changes(&self) {
+        // The feeds take turns, so they share the pause.
+        let feed_count = u32::try_from(self.feeds.lock().len()).unwrap_or(u32::MAX);
+        tokio::time::sleep(SCIM_BATCHING_DELAY / feed_count.max(1)).await;
     }
 }
 

@@ -25,32 +25,18 @@ pub(super) async fn monitor_leader(
 ) {
     let mut metrics = raft.server_metrics();
     loop {
-        // Only a voter that follows another node has a leader to monitor.
-        let monitored_leader = {
-            let current = metrics.borrow_and_update();
-            let members = &current.membership_config;
-            let is_voter = members.voter_ids().any(|id| id == current.id);
-            match current.current_leader {
-                Some(leader) if is_voter && leader != current.id => {
-                    let member = members.nodes().find(|(id, _)| **id == leader);
-                    member.map(|(_, node)| (leader, node.addr.clone()))
-                }
-                _ => None,
-            }
-        };
-
-        // Nothing is done until the leader has been silent for the whole lease. After that, an
-        // election starts if the leader is known to be down and this node may lead.
-        let wait = match monitored_leader {
+        let leader = followed_leader(&metrics.borrow_and_update());
+        let wait = match leader {
             None => Duration::MAX,
+            // Nothing is done until the leader has been silent for the whole lease.
             Some((id, _)) if peers.time_since_leader_contact(id) < lease => {
                 lease.saturating_sub(peers.time_since_leader_contact(id))
             }
             Some((id, address)) => {
-                let is_gone = peers.may_lead() && network.is_known_down(id, &address).await;
-                // Skip this if an election has started in the meantime.
+                let can_take_over = peers.may_lead() && network.is_known_down(id, &address).await;
+                // Another election may have started during that check.
                 let is_still_leader = metrics.borrow_watched().current_leader == Some(id);
-                if is_gone && is_still_leader {
+                if can_take_over && is_still_leader {
                     let with_pre_vote = true;
                     let election = raft.trigger().elect(with_pre_vote).await;
                     if election.is_err() {
@@ -68,4 +54,19 @@ pub(super) async fn monitor_leader(
             return;
         }
     }
+}
+
+/// Returns the id and the address of the leader, if this node is a voter that follows another.
+fn followed_leader(
+    metrics: &openraft::metrics::RaftServerMetrics<super::Types>,
+) -> Option<(u64, String)> {
+    let leader = metrics.current_leader?;
+    let members = &metrics.membership_config;
+    let is_voter = members.voter_ids().any(|id| id == metrics.id);
+    if !is_voter || leader == metrics.id {
+        return None;
+    }
+
+    let (_, node) = members.nodes().find(|(id, _)| **id == leader)?;
+    Some((leader, node.addr.clone()))
 }

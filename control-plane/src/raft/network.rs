@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -178,11 +179,6 @@ impl PeerRaftClient {
     }
 
     /// Sends the next request. Returns its reply, and true if all entries were accepted.
-    ///
-    /// A commit notification is a request without entries. The next entries do not wait for its
-    /// reply, which would add a cross-region round trip to every write. That reply is then dropped:
-    /// Raft would count it for every request issued up to the same entry, and believe that the node
-    /// heard from the leader later than it did.
     async fn send_next_append_request(
         &self,
         requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
@@ -192,27 +188,13 @@ impl PeerRaftClient {
         loop {
             let previous_id = request.prev_log_id;
             let last_id = request.entries.last().map(|entry| entry.log_id).or(previous_id);
-            let reply = if request.entries.is_empty() {
-                // Wait briefly for a next request, which carries the commit index too and replaces
-                // this one. A heartbeat is the last of its stream, and does not wait.
-                if let Ok(Some(next)) =
-                    tokio::time::timeout(COMMIT_NOTIFICATION_DELAY, requests.next()).await
-                {
-                    request = next;
-                    continue;
-                }
 
-                // Send the notification from its own task, and abandon its reply if another request
-                // arrives first.
-                let node = self.clone();
-                let option = option.clone();
-                let notice =
-                    tokio::spawn(async move { node.send_append_entries(request, &option).await });
-                tokio::select! {
-                    biased;
-                    reply = notice => reply.unwrap_or_else(|error| Err(unreachable_error(error).into())),
-                    Some(next) = requests.next() => {
-                        request = next;
+            // A request without entries only announces a commit, so a newer one can replace it.
+            let reply = if request.entries.is_empty() {
+                match self.send_commit_notification(request, requests, &option).await {
+                    ControlFlow::Break(reply) => reply,
+                    ControlFlow::Continue(newer_request) => {
+                        request = newer_request;
                         continue;
                     }
                 }
@@ -225,6 +207,43 @@ impl PeerRaftClient {
             let is_fully_accepted =
                 matches!(&reply, Ok(Ok(last_accepted)) if *last_accepted == last_id);
             return Some((reply, is_fully_accepted));
+        }
+    }
+
+    /// Sends a request without entries. Returns `Break` with its reply, or `Continue` with the
+    /// next of `requests` if that arrives first.
+    ///
+    /// The next entries do not wait for the reply, which would add a cross-region round trip to
+    /// every write. That reply is then dropped: Raft would count it for every request issued up to
+    /// the same entry, and believe that the node heard from the leader later than it did.
+    async fn send_commit_notification(
+        &self,
+        request: AppendEntriesRequest<Types>,
+        requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
+        option: &RPCOption,
+    ) -> ControlFlow<
+        Result<AppendEntriesResponse<Types>, RPCError<Types>>,
+        AppendEntriesRequest<Types>,
+    > {
+        // Wait briefly for a next request, which carries the commit index too and replaces this
+        // one. A heartbeat is the last of its stream, and does not wait.
+        if let Ok(Some(next)) =
+            tokio::time::timeout(COMMIT_NOTIFICATION_DELAY, requests.next()).await
+        {
+            return ControlFlow::Continue(next);
+        }
+
+        // A separate task sends the request, so that it completes even if its reply is abandoned.
+        let node = self.clone();
+        let option = option.clone();
+        let sending = tokio::spawn(async move { node.send_append_entries(request, &option).await });
+        tokio::select! {
+            biased;
+            joined = sending => {
+                let reply = joined.unwrap_or_else(|error| Err(unreachable_error(error).into()));
+                ControlFlow::Break(reply)
+            }
+            Some(next) = requests.next() => ControlFlow::Continue(next),
         }
     }
 
@@ -301,27 +320,18 @@ impl PeerRaftClient {
         snapshot: Snapshot,
     ) -> Result<RaftVote, Status> {
         let Snapshot { meta, snapshot } = snapshot;
-        let internal = |error: std::io::Error| Status::internal(error.to_string());
 
         // Ask the node for its last event.
         let request = v1::ProbeRequest { call: Some(call.clone()) };
-        let v1::ProbeReply { event, hash, .. } = client.probe(request).await?.into_inner();
-
-        // Committed events are identical on every node (C1), so a different hash is a divergence.
-        let peer_last = EventSeq(event);
-        if peer_last.0 > 0 && peer_last <= snapshot.last {
-            let local_hash = snapshot.store.event_hash(peer_last).map_err(internal)?;
-            if local_hash.is_none_or(|local_hash| local_hash.0 != hash[..]) {
-                let reason =
-                    format!("event {peer_last} on node {} differs from this node's", call.to);
-                tracing::error!(%reason, "event logs have diverged; remove that node and join it again");
-                return Err(Status::data_loss(reason));
-            }
-        }
+        let probe = client.probe(request).await?.into_inner();
+        Self::check_for_divergence(&snapshot, &probe, &call)?;
 
         // The first chunk describes the snapshot and has no events.
-        let last_hash =
-            snapshot.store.event_hash(snapshot.last).map_err(internal)?.unwrap_or_default();
+        let last_hash = snapshot
+            .store
+            .event_hash(snapshot.last)
+            .map_err(|error| Status::internal(error.to_string()))?
+            .unwrap_or_default();
         let first_chunk = v1::InstallChunk {
             call: Some(call),
             vote: Some(wire::encode_vote(&vote)),
@@ -336,15 +346,46 @@ impl PeerRaftClient {
             events: Vec::new(),
         };
 
-        // A blocking task reads the events that the node lacks, and queues them as further chunks.
-        let (chunk_sender, stream) = mpsc::channel(2);
+        let chunks = Self::stream_snapshot_chunks(first_chunk, snapshot, EventSeq(probe.event));
+        let reply = client.install(chunks).await?.into_inner();
+        wire::decode_vote(reply.vote)
+    }
+
+    /// Fails if the last event that a node reported in `probe` differs from the snapshot's copy.
+    /// Committed events must be identical on every node (C1).
+    fn check_for_divergence(
+        snapshot: &SnapshotRef,
+        probe: &v1::ProbeReply,
+        call: &v1::NodeCall,
+    ) -> Result<(), Status> {
+        let peer_last = EventSeq(probe.event);
+        if peer_last.0 == 0 || peer_last > snapshot.last {
+            return Ok(());
+        }
+
+        let internal = |error: std::io::Error| Status::internal(error.to_string());
+        let local_hash = snapshot.store.event_hash(peer_last).map_err(internal)?;
+        if local_hash.is_none_or(|local_hash| local_hash.0 != probe.hash[..]) {
+            let reason = format!("event {peer_last} on node {} differs from this node's", call.to);
+            tracing::error!(%reason, "event logs have diverged; remove that node and join it again");
+            return Err(Status::data_loss(reason));
+        }
+        Ok(())
+    }
+
+    /// Streams `first_chunk`, and then the snapshot's events that follow the event `after`.
+    fn stream_snapshot_chunks(
+        first_chunk: v1::InstallChunk,
+        snapshot: SnapshotRef,
+        mut after: EventSeq,
+    ) -> ReceiverStream<v1::InstallChunk> {
+        let (sender, stream) = mpsc::channel(2);
         tokio::task::spawn_blocking(move || {
-            let mut after = peer_last;
+            let SnapshotRef { store, last, .. } = snapshot;
             let mut chunk = first_chunk;
-            while chunk_sender.blocking_send(chunk).is_ok() {
-                let page =
-                    snapshot.store.read_raw_events(after, snapshot.last, SNAPSHOT_CHUNK_BYTES);
+            while sender.blocking_send(chunk).is_ok() {
                 // After a read error the stream ends early, and the receiver rejects the snapshot.
+                let page = store.read_raw_events(after, last, SNAPSHOT_CHUNK_BYTES);
                 let events = page.unwrap_or_default();
                 if events.is_empty() {
                     return;
@@ -353,9 +394,7 @@ impl PeerRaftClient {
                 chunk = v1::InstallChunk { events, ..v1::InstallChunk::default() };
             }
         });
-
-        let reply = client.install(ReceiverStream::new(stream)).await?.into_inner();
-        wire::decode_vote(reply.vote)
+        ReceiverStream::new(stream)
     }
 }
 

@@ -116,37 +116,13 @@ pub(crate) async fn start(
     let raft =
         Raft::new(identity.id, config, network.clone(), log, machine).await.map_err(open_error)?;
 
-    // On its first start, the founding node creates a cluster with itself as the only member.
     if identity.is_founding_node() {
-        let is_initialized = raft.is_initialized().await.map_err(open_error)?;
-        if !is_initialized {
-            let members = BTreeMap::from([(identity.id, BasicNode { addr: address.clone() })]);
-            raft.initialize(members).await.map_err(open_error)?;
-        }
+        create_cluster_on_first_start(&raft, identity.id, &address).await?;
     }
 
     let peer_level = PeerFeatureLevel::default();
-    // Query Raft's state directly, because its metrics lag.
-    let read_voters =
-        |state: &OpenraftState| state.membership_state.effective().voter_ids().collect::<Vec<_>>();
-    let voters = raft.with_raft_state(read_voters).await.map_err(open_error)?;
-    if voters == [identity.id] {
-        // This is the only voter, so it need not wait for an election timeout.
-        let with_pre_vote = false;
-        raft.trigger().elect(with_pre_vote).await.map_err(open_error)?;
-        let wait = raft.wait(Some(RECOVERY_TIMEOUT));
-        wait.current_leader(identity.id, "this node leads").await.map_err(open_error)?;
-        // After this, the state contains every write that was acknowledged before the restart.
-        raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(open_error)?;
-
-        // Register the current address, which joining nodes will connect to.
-        let membership = raft.metrics().borrow_watched().membership_config.clone();
-        if !membership.nodes().any(|(_, node)| node.addr == address) {
-            let members = BTreeMap::from([(identity.id, BasicNode { addr: address })]);
-            let change = ChangeMembers::SetNodes(members);
-            let retain_as_learner = true;
-            raft.change_membership(change, retain_as_learner).await.map_err(open_error)?;
-        }
+    if is_only_voter(&raft, identity.id).await? {
+        lead_as_only_voter(&raft, identity.id, address).await?;
     } else {
         // Until the other nodes have been probed, assume that they support only the lowest level.
         peer_level.set(0);
@@ -166,6 +142,49 @@ pub(crate) async fn start(
     tokio::spawn(probes);
 
     Ok(RaftNode { raft, state, prepared, last_unverified, dedup, peer_level, peers, store })
+}
+
+/// Creates a cluster whose only member is node `id`, unless Raft is already initialized.
+async fn create_cluster_on_first_start(
+    raft: &Raft,
+    id: u64,
+    address: &str,
+) -> Result<(), OpenError> {
+    let is_initialized = raft.is_initialized().await.map_err(open_error)?;
+    if !is_initialized {
+        let members = BTreeMap::from([(id, BasicNode { addr: address.to_owned() })]);
+        raft.initialize(members).await.map_err(open_error)?;
+    }
+    Ok(())
+}
+
+/// Returns true if node `id` is the cluster's only voter.
+async fn is_only_voter(raft: &Raft, id: u64) -> Result<bool, OpenError> {
+    // Query Raft's state directly, because its metrics lag.
+    let read_voters =
+        |state: &OpenraftState| state.membership_state.effective().voter_ids().collect::<Vec<_>>();
+    let voters = raft.with_raft_state(read_voters).await.map_err(open_error)?;
+    Ok(voters == [id])
+}
+
+/// Makes the only voter the leader without waiting for an election timeout.
+async fn lead_as_only_voter(raft: &Raft, id: u64, address: String) -> Result<(), OpenError> {
+    let with_pre_vote = false;
+    raft.trigger().elect(with_pre_vote).await.map_err(open_error)?;
+    let wait = raft.wait(Some(RECOVERY_TIMEOUT));
+    wait.current_leader(id, "this node leads").await.map_err(open_error)?;
+    // After this, the state contains every write that was acknowledged before the restart.
+    raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(open_error)?;
+
+    // Register the current address, which joining nodes will connect to.
+    let membership = raft.metrics().borrow_watched().membership_config.clone();
+    if !membership.nodes().any(|(_, node)| node.addr == address) {
+        let members = BTreeMap::from([(id, BasicNode { addr: address })]);
+        let change = ChangeMembers::SetNodes(members);
+        let retain_as_learner = true;
+        raft.change_membership(change, retain_as_learner).await.map_err(open_error)?;
+    }
+    Ok(())
 }
 
 /// Takes a snapshot and purges the Raft log, so that a new node receives the whole event log as a

@@ -92,33 +92,13 @@ impl EventStateMachine {
             dedup.add(&entries);
         }
 
-        // Start from the checkpoint if it is usable. The events that it covers are verified later.
+        // The events that the checkpoint covers are verified later.
         let checkpoint = StateCheckpoint::new(store.path());
-        let loaded = checkpoint.load().and_then(|state| validate_checkpoint(&store, state));
-        let mut state = match loaded {
-            Ok(state) => state,
-            Err(error) => {
-                if error.kind() != io::ErrorKind::NotFound {
-                    tracing::info!(%error, "the state checkpoint is unusable; replaying the whole log");
-                }
-                ControlState::default()
-            }
-        };
+        let mut state = Self::load_checkpoint_or_empty_state(&checkpoint, &store);
         let last_unverified = state.last;
         checkpoint.set_checkpointed_event(last_unverified);
 
-        // Replay the events that follow it.
-        loop {
-            let next = EventSeq(state.last.0.saturating_add(1));
-            let page = store.read_events(next, PAGE_EVENTS)?;
-            if page.is_empty() {
-                break;
-            }
-            for envelope in &page {
-                state.apply(envelope).map_err(event_apply_error)?;
-            }
-        }
-
+        Self::replay_later_events(&store, &mut state)?;
         if checkpoint.claim_write_if_due(state.last) {
             checkpoint.write_or_warn(&state);
         }
@@ -126,6 +106,34 @@ impl EventStateMachine {
         let (state, _) = watch::channel(Arc::new(state));
         let prepared = PreparedStateSlot::default();
         Ok(Self { store, prepared, checkpoint, last_unverified, dedup, applied, membership, state })
+    }
+
+    /// Returns the state in `checkpoint`, or the empty state if that is missing or unusable.
+    fn load_checkpoint_or_empty_state(
+        checkpoint: &StateCheckpoint,
+        store: &RaftStore,
+    ) -> ControlState {
+        let loaded = checkpoint.load().and_then(|state| validate_checkpoint(store, state));
+        loaded.unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::info!(%error, "the state checkpoint is unusable; replaying the whole log");
+            }
+            ControlState::default()
+        })
+    }
+
+    /// Applies to `state` all stored events that follow it.
+    fn replay_later_events(store: &RaftStore, state: &mut ControlState) -> io::Result<()> {
+        loop {
+            let next = EventSeq(state.last.0.saturating_add(1));
+            let page = store.read_events(next, PAGE_EVENTS)?;
+            if page.is_empty() {
+                return Ok(());
+            }
+            for envelope in &page {
+                state.apply(envelope).map_err(event_apply_error)?;
+            }
+        }
     }
 
     /// Returns a receiver of the current state and its changes.

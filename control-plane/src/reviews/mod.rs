@@ -211,32 +211,9 @@ impl ReviewService {
         let login = self.lake.as_ref().ok_or(lake_login::UNKNOWN_ADDRESS)?;
         let connection = login.connect("writ reviews").await.map_err(unreadable)?;
 
-        // The examined period is the interval between reviews, but at least `PERIOD_MIN`.
-        let interval = state.log.reviews.settings.interval.unwrap_or(PERIOD_MIN);
-        let period_micros = interval.max(PERIOD_MIN).0.saturating_mul(1_000);
-        let period_start = Timestamp(now.0.saturating_sub_unsigned(period_micros));
-
-        // Read the new events and compile the policy. Both block, so they run on another thread.
-        let store = Arc::clone(&self.store);
-        let mut log = std::mem::take(activity);
-        let last_event = state.last;
-        let databases =
-            state.databases.values().map(|database| profile_of(&state, database)).collect();
-        let preparation = run_blocking(move || {
-            Arc::make_mut(&mut log)
-                .read_up_to(&store, last_event)
-                .map_err(|error| error.to_string())?;
-            let replayer = TrafficReplayer::new(
-                log.history.clone(),
-                period_start,
-                databases,
-                None,
-                writ_engines::server_activity,
-            )
-            .ok_or("the policy does not compile")?;
-            Ok((log, replayer))
-        });
-        let (log, replayer) = preparation.await?;
+        let period_start = Self::examined_period_start(&state, now);
+        let cached_log = std::mem::take(activity);
+        let (log, replayer) = self.prepare_replay(&state, cached_log, period_start).await?;
         *activity = Arc::clone(&log);
 
         // Read the traffic of all people, and of only those services that the review lists.
@@ -258,6 +235,44 @@ impl ReviewService {
 
         let inputs = UsageInputs { state, log, traffic, lake_queries, since };
         run_blocking(move || Ok(inputs.examine(replayer))).await
+    }
+
+    /// Returns the time one review interval before `now`, but at least `PERIOD_MIN` before it.
+    fn examined_period_start(state: &ControlState, now: Timestamp) -> Timestamp {
+        let interval = state.log.reviews.settings.interval.unwrap_or(PERIOD_MIN);
+        let period_micros = interval.max(PERIOD_MIN).0.saturating_mul(1_000);
+        Timestamp(now.0.saturating_sub_unsigned(period_micros))
+    }
+
+    /// Adds the new events to `log`, and compiles the policies for replaying the period's traffic.
+    async fn prepare_replay(
+        &self,
+        state: &Arc<ControlState>,
+        mut log: Arc<LogActivity>,
+        period_start: Timestamp,
+    ) -> Result<(Arc<LogActivity>, TrafficReplayer), String> {
+        let store = Arc::clone(&self.store);
+        let last_event = state.last;
+        let databases =
+            state.databases.values().map(|database| profile_of(state, database)).collect();
+
+        // Reading and compiling both block, so they run on another thread.
+        let preparation = run_blocking(move || {
+            Arc::make_mut(&mut log)
+                .read_up_to(&store, last_event)
+                .map_err(|error| error.to_string())?;
+            let proposed_policy = None;
+            let replayer = TrafficReplayer::new(
+                log.history.clone(),
+                period_start,
+                databases,
+                proposed_policy,
+                writ_engines::server_activity,
+            )
+            .ok_or("the policy does not compile")?;
+            Ok((log, replayer))
+        });
+        preparation.await
     }
 
     /// Returns the services that have a review item.

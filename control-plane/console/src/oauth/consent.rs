@@ -14,7 +14,7 @@ use writ_proto::v1;
 use super::client::{OAuthClient, is_loopback};
 use super::code_binding_digest;
 use crate::error::{PageError, PageResult};
-use crate::user::{CurrentUser, SignedInUser};
+use crate::user::{ControlPlaneClient, CurrentUser, SignedInUser};
 use crate::view::text::{PrincipalName, Untrusted};
 use crate::view::{Page, detail_entry, select, text_detail_entry};
 
@@ -58,7 +58,7 @@ struct CheckedRequest {
 /// Checks an OAuth authorization request. An error is shown here, because a redirect would let
 /// anybody use the console to forward browsers to a site of their choice.
 async fn check_request(
-    user: &SignedInUser,
+    mut control_plane: ControlPlaneClient,
     request: &AuthorizationRequest,
 ) -> PageResult<CheckedRequest> {
     let Some(client) = OAuthClient::from_id(&request.client_id) else {
@@ -79,7 +79,7 @@ async fn check_request(
     }
 
     let v1::ListDelegationsReply { agents, endpoints, .. } =
-        user.control_plane_client().list_delegations(v1::Empty {}).await?.into_inner();
+        control_plane.list_delegations(v1::Empty {}).await?.into_inner();
 
     // C6: a server that is not one of Writ's edges must not get a token that an edge accepts.
     let Some(environment) = environment_of_resource(&request.resource, &endpoints) else {
@@ -125,7 +125,7 @@ pub(crate) async fn show_consent(
     RawQuery(query): RawQuery,
 ) -> PageResult {
     let CheckedRequest { client_name, redirect, environment, agents } =
-        check_request(&user, &request).await?;
+        check_request(user.control_plane_client(), &request).await?;
     let Some(default_agent) = agents.first() else {
         return Err(PageError::forbidden(
             "There is no agent yet. An administrator adds one with `writ identities add`.",
@@ -220,7 +220,8 @@ pub(crate) async fn submit_consent(
 ) -> PageResult<Response> {
     const MILLIS_PER_HOUR: u64 = 3_600_000;
 
-    let CheckedRequest { mut redirect, environment, .. } = check_request(&user, &request).await?;
+    let CheckedRequest { mut redirect, environment, .. } =
+        check_request(user.control_plane_client(), &request).await?;
 
     let title = if form.allow {
         // The code can be redeemed only with this PKCE challenge, client and redirect URI.

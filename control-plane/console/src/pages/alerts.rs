@@ -106,19 +106,26 @@ impl ListQuery {
             @if !shown_alerts.is_empty() {
                 (view::table("Alerts", &headings, &rows))
                 (page_links)
-            } @else if is_closed {
-                (view::empty_state(
-                    "No alert has been closed",
-                    "The audit log keeps every alert, and this list the latest 500.",
-                ))
             } @else {
-                (view::empty_state(
-                    "Nothing needs attention",
-                    "To be told about new alerts, add a channel with `writ channels add`.",
-                ))
+                (Self::render_empty_list(is_closed))
             }
         };
         Ok(render_view(path, &detection_problem, &content))
+    }
+
+    /// Renders the text for an empty list of closed alerts, or of open ones.
+    fn render_empty_list(is_closed: bool) -> Markup {
+        if is_closed {
+            view::empty_state(
+                "No alert has been closed",
+                "The audit log keeps every alert, and this list the latest 500.",
+            )
+        } else {
+            view::empty_state(
+                "Nothing needs attention",
+                "To be told about new alerts, add a channel with `writ channels add`.",
+            )
+        }
     }
 }
 
@@ -330,7 +337,9 @@ async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Markup {
     let is_admin = user.is_in_any_group(ADMINS);
     let mut edges = Vec::new();
     if is_admin && !alert.sessions.is_empty() {
-        edges = super::access::load_edge_sessions(user).await.unwrap_or_default();
+        edges = super::access::load_edge_sessions(user.control_plane_client())
+            .await
+            .unwrap_or_default();
     }
 
     // Administrators are not offered actions against their own account.

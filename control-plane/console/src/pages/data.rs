@@ -126,32 +126,16 @@ pub(crate) async fn show_columns(
     let reply = user.control_plane_client().show_classification(request).await?;
     let all_columns = reply.into_inner().columns;
 
-    // The search applies to a column's qualified name and to its tag.
-    let search = query.search.trim().to_lowercase();
-    let mut matching_columns = Vec::new();
-    let mut untrusted_names = Vec::new();
-    for column in &all_columns {
-        let text =
-            format!("{}.{}.{} {}", column.schema, column.relation, column.column, column.tag);
-        if !text.to_lowercase().contains(&search) {
-            continue;
-        }
-        matching_columns.push(column);
-        if column.untrusted {
-            untrusted_names.push(format!("{}.{}", column.relation, column.column));
-        }
-    }
+    let matching_columns = search_columns(&all_columns, &query.search);
+    let listed_columns: Vec<_> =
+        matching_columns.iter().copied().filter(|column| list_of(column) == query.list).collect();
+    let column_form = render_column_form(&user, &query, &listed_columns, &all_columns).await?;
 
-    // Each tab shows how many of the matching columns are in its list.
-    let tabs = LISTS.map(|(list, label)| {
-        let count = matching_columns.iter().filter(|column| list_of(column) == list).count();
-        let is_current = list == query.list;
-        (format!("{label} ({count})"), query.url(list, ""), is_current)
-    });
-
-    matching_columns.retain(|column| list_of(column) == query.list);
-    let column_form = render_column_form(&user, &query, &matching_columns, &all_columns).await?;
-
+    let untrusted_names: Vec<String> = matching_columns
+        .iter()
+        .filter(|column| column.untrusted)
+        .map(|column| format!("{}.{}", column.relation, column.column))
+        .collect();
     let is_sensitive_list = query.list.is_empty();
     let database_choices = references.iter().map(|name| (name.as_str(), name.as_str()));
     let content = html! {
@@ -162,13 +146,37 @@ pub(crate) async fn show_columns(
             (view::input("Table, column or tag", "search", "search", &query.search))
             button { "Search" }
         }
-        (view::tabs("Columns", &tabs))
+        (render_list_tabs(&query, &matching_columns))
         (column_form)
         @if is_sensitive_list && !untrusted_names.is_empty() {
             (render_untrusted_columns(&untrusted_names))
         }
     };
     Ok(Page::new("Data", content))
+}
+
+/// Returns the columns whose qualified name or tag contains `search`, ignoring case.
+fn search_columns<'a>(
+    columns: &'a [v1::ColumnClassification],
+    search: &str,
+) -> Vec<&'a v1::ColumnClassification> {
+    let search = search.trim().to_lowercase();
+    let is_match = |column: &&v1::ColumnClassification| {
+        let text =
+            format!("{}.{}.{} {}", column.schema, column.relation, column.column, column.tag);
+        text.to_lowercase().contains(&search)
+    };
+    columns.iter().filter(is_match).collect()
+}
+
+/// Renders a tab for each list, with the number of `matching_columns` that are in it.
+fn render_list_tabs(query: &DataQuery, matching_columns: &[&v1::ColumnClassification]) -> Markup {
+    let tabs = LISTS.map(|(list, label)| {
+        let count = matching_columns.iter().filter(|column| list_of(column) == list).count();
+        let is_current = list == query.list;
+        (format!("{label} ({count})"), query.url(list, ""), is_current)
+    });
+    view::tabs("Columns", &tabs)
 }
 
 /// Renders one page of `listed_columns` in the form that changes their tags. `all_columns` are the

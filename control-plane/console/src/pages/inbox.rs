@@ -14,7 +14,7 @@ use writ_proto::v1;
 
 use crate::error::PageResult;
 use crate::pages::reviews::OpenReviews;
-use crate::user::{CurrentUser, SignedInUser};
+use crate::user::{ControlPlaneClient, CurrentUser, SignedInUser};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
 use crate::view::{self, Page, icons, live_region, query_url, time};
 
@@ -214,7 +214,7 @@ pub(crate) async fn show_inbox(
     Extension(user): CurrentUser,
     Query(query): Query<InboxQuery>,
 ) -> PageResult {
-    let approvals = load_approvals(&user).await?;
+    let approvals = load_approvals(user.control_plane_client()).await?;
     // A requester who approves nothing would otherwise always start at an empty list.
     let has = |view: InboxView| approvals.iter().any(|it| view.contains(it, &user));
     let only_asks = has(InboxView::Mine)
@@ -225,9 +225,11 @@ pub(crate) async fn show_inbox(
 }
 
 /// Returns the pending and the recently ended requests that the user may see, oldest first.
-pub(super) async fn load_approvals(user: &SignedInUser) -> PageResult<Vec<v1::Approval>> {
+pub(super) async fn load_approvals(
+    mut client: ControlPlaneClient,
+) -> PageResult<Vec<v1::Approval>> {
     let request = v1::ListApprovalsRequest { all: false, recent: ENDED_REQUESTS_MAX };
-    Ok(user.control_plane_client().list_approvals(request).await?.into_inner().approvals)
+    Ok(client.list_approvals(request).await?.into_inner().approvals)
 }
 
 /// Renders the heading and the tabs. Without a `view`, the current tab is that of access reviews.
@@ -262,35 +264,15 @@ pub(super) async fn render_page(
     view: InboxView,
     open: Option<(&str, &Markup)>,
 ) -> Page {
-    let mut rows: Vec<&v1::Approval> = approvals
+    let rows: Vec<&v1::Approval> = approvals
         .iter()
         .filter(|approval| view.contains(approval, user) && query.matches(approval))
         .collect();
 
-    // A queue grows at its end, so a new request moves no other. A history starts with the newest.
-    let is_queue = matches!(view, InboxView::Waiting | InboxView::Others);
-    if !is_queue {
-        rows.reverse();
-    }
-    // A queue is never cut, or one requester could push everybody else's requests out of it.
-    let shown_max = if is_queue { rows.len() } else { ROWS_MAX };
-
-    // A note below the list explains why it is empty or incomplete.
-    let list_note = html! {
-        @if rows.is_empty() && query.is_filtering() {
-            @let advice = "The filters may hide requests that wait for you.";
-            (view::empty_state("No request matches", advice))
-        } @else if rows.is_empty() {
-            (view.render_empty_state())
-        }
-        @if rows.len() > shown_max {
-            p.hint.padded { "This list shows " (shown_max) " of " (rows.len()) " requests." }
-        }
-    };
-
     let reviews = OpenReviews::load(user).await;
     let open_id = open.as_ref().map(|(id, _)| *id);
-    let (_, list_label) = view.slug_and_label();
+    let list = render_request_list(rows, query, view, open_id, user.now());
+
     let content = html! {
         .stack.inbox-top.has-request[open.is_some()] {
             (render_heading(query, user, approvals, &reviews, Some(view)))
@@ -300,15 +282,7 @@ pub(super) async fn render_page(
             }
         }
         .inbox.split[open.is_some()] {
-            section.card.list aria-label=(list_label) {
-                ul #requests.requests data-queue[is_queue] {
-                    @for approval in rows.iter().take(shown_max) {
-                        @let url = query.url(&format!("/approvals/{}", approval.id), view);
-                        (render_approval_row(approval, &url, open_id, user.now()))
-                    }
-                }
-                (live_region("inbox-empty", &list_note))
-            }
+            (list)
             @if let Some((_, details)) = &open { (details) }
         }
     };
@@ -319,6 +293,52 @@ pub(super) async fn render_page(
     };
     let url = Some(query.url(&path, view));
     Page { url, follows_approvals: true, ..Page::new("Inbox", content) }
+}
+
+/// Renders `rows` as the list of `view`. `open_id` is the request that is shown beside the list.
+fn render_request_list(
+    mut rows: Vec<&v1::Approval>,
+    query: &InboxQuery,
+    view: InboxView,
+    open_id: Option<&str>,
+    now: i64,
+) -> Markup {
+    // A queue grows at its end, so a new request moves no other. A history starts with the newest.
+    let is_queue = matches!(view, InboxView::Waiting | InboxView::Others);
+    if !is_queue {
+        rows.reverse();
+    }
+    // A queue is never cut, or one requester could push everybody else's requests out of it.
+    let shown_max = if is_queue { rows.len() } else { ROWS_MAX };
+
+    let list_note = render_list_note(query, view, rows.len(), shown_max);
+    let (_, list_label) = view.slug_and_label();
+    html! {
+        section.card.list aria-label=(list_label) {
+            ul #requests.requests data-queue[is_queue] {
+                @for approval in rows.iter().take(shown_max) {
+                    @let url = query.url(&format!("/approvals/{}", approval.id), view);
+                    (render_approval_row(approval, &url, open_id, now))
+                }
+            }
+            (live_region("inbox-empty", &list_note))
+        }
+    }
+}
+
+/// Renders the note that explains why a list is empty or incomplete, if it is.
+fn render_list_note(query: &InboxQuery, view: InboxView, total: usize, shown_max: usize) -> Markup {
+    html! {
+        @if total == 0 && query.is_filtering() {
+            @let advice = "The filters may hide requests that wait for you.";
+            (view::empty_state("No request matches", advice))
+        } @else if total == 0 {
+            (view.render_empty_state())
+        }
+        @if total > shown_max {
+            p.hint.padded { "This list shows " (shown_max) " of " (total) " requests." }
+        }
+    }
 }
 
 /// Skips a simple block comment at the start, which would fill a row's preview.
@@ -335,8 +355,6 @@ fn without_leading_comment(sql: &str) -> &str {
 fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, now: i64) -> Markup {
     let request = approval.request.clone().unwrap_or_default();
     let is_open = open == Some(approval.id.as_str());
-    let is_pending = approval.status() == v1::ApprovalStatus::Pending;
-    let deciding_vote = if is_pending { None } else { approval.votes.last() };
 
     // The preview shows the SQL, or the requester's reason if there is no statement.
     let statement = writ_model::approval::settings_last(&request.statement_text);
@@ -349,38 +367,55 @@ fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, n
             span.summary { (Untrusted(&approval.summary)) }
             @if request.config.is_none() { code { (Excerpt(preview, PREVIEW_LENGTH_MAX)) } }
 
-            span.meta {
-                span.state {
-                    @if approval.awaits_review() {
-                        span.badge.bad { "Needs review" }
-                    } @else if is_pending {
-                        span.badge.warning { (time::countdown(approval.expires_at_micros, now)) }
-                    } @else {
-                        (status_badge(approval))
-                    }
-                }
-                @if request.has_statement() {
-                    span { (Untrusted(&request.environment)) "/" (Untrusted(&request.database)) }
-                }
-                (time::render_time(approval.requested_at_micros))
-            }
+            (render_row_status(approval, &request, now))
 
-            @if let Some(vote) = deciding_vote {
-                span.meta {
-                    span {
-                        @if vote.approve { "Approved by " } @else { "Denied by " }
-                        (PrincipalName(&vote.approver))
-                        @if !vote.reason.is_empty() {
-                            ": " q { (Excerpt(&vote.reason, VOTE_REASON_LENGTH_MAX)) }
-                        }
-                    }
-                }
-            }
+            (render_deciding_vote(approval))
         }
     };
 
     // The version tells the script whether the row has changed.
     html! { li id=(approval.id) data-version=(view::markup_digest(&content)) { (content) } }
+}
+
+/// Renders the line of a list entry with the request's state, database and time.
+fn render_row_status(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Markup {
+    let is_pending = approval.status() == v1::ApprovalStatus::Pending;
+    html! {
+        span.meta {
+            span.state {
+                @if approval.awaits_review() {
+                    span.badge.bad { "Needs review" }
+                } @else if is_pending {
+                    span.badge.warning { (time::countdown(approval.expires_at_micros, now)) }
+                } @else {
+                    (status_badge(approval))
+                }
+            }
+            @if request.has_statement() {
+                span { (Untrusted(&request.environment)) "/" (Untrusted(&request.database)) }
+            }
+            (time::render_time(approval.requested_at_micros))
+        }
+    }
+}
+
+/// Renders the last vote on a request that is no longer pending, if there is one.
+fn render_deciding_vote(approval: &v1::Approval) -> Markup {
+    let is_pending = approval.status() == v1::ApprovalStatus::Pending;
+    let deciding_vote = if is_pending { None } else { approval.votes.last() };
+    html! {
+        @if let Some(vote) = deciding_vote {
+            span.meta {
+                span {
+                    @if vote.approve { "Approved by " } @else { "Denied by " }
+                    (PrincipalName(&vote.approver))
+                    @if !vote.reason.is_empty() {
+                        ": " q { (Excerpt(&vote.reason, VOTE_REASON_LENGTH_MAX)) }
+                    }
+                }
+            }
+        }
+    }
 }
 
 /// Streams an event whenever a request that the user may see changes. The events carry no data: the

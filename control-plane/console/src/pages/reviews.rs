@@ -79,28 +79,13 @@ pub(crate) async fn show_reviews(
     let reply = user.console.monitoring_client(&user).list_reviews(request).await?.into_inner();
 
     // The page is a tab of the inbox, whose heading counts the entries of every tab.
-    let approvals = inbox::load_approvals(&user).await?;
+    let approvals = inbox::load_approvals(user.control_plane_client()).await?;
     let open_reviews = OpenReviews::load(&user).await;
     let heading =
         inbox::render_heading(&InboxQuery::default(), &user, &approvals, &open_reviews, None);
 
-    let (mut waiting_items, mut other_items): (Vec<_>, Vec<_>) =
+    let (waiting_items, other_items): (Vec<_>, Vec<_>) =
         reply.items.iter().partition(|item| item.is_in_callers_inbox);
-
-    // In the user's queue, the memberships that may be unnecessary come first.
-    waiting_items.sort_by_key(|item| match item.need.as_str() {
-        "unused" => 0,
-        "redundant" => 1,
-        "unknown" => 2,
-        _ => 3,
-    });
-    let waiting_count = waiting_items.len();
-    waiting_items.truncate(QUEUE_ROWS_MAX);
-
-    // Among the others, the open ones come first.
-    other_items.sort_by_key(|item| !item.is_open());
-    let (others_shown, page_links) =
-        view::paginate(&other_items, query.page, |page| query_url(PATH, &[("page", page)]));
 
     let page = ReviewsPage { user: &user };
     let content = html! {
@@ -111,31 +96,64 @@ pub(crate) async fn show_reviews(
                     "The last use is not known, because " (Message(&reply.usage_problem)) "."
                 }
             }
-            section.card {
-                @if waiting_items.is_empty() {
-                    (view::empty_state(
-                        "No membership is waiting for you",
-                        "A review lists the members of each guarded group, and when they last needed it.",
-                    ))
-                } @else {
-                    h2 { (pluralize(waiting_count as u64, "membership")) " to keep or remove" }
-                    (page.render_items("Waiting for you", &waiting_items))
-                    @if waiting_count > QUEUE_ROWS_MAX {
-                        p.hint { "The next ones appear as you decide these." }
-                    }
-                }
-            }
-            @if !other_items.is_empty() {
-                section.card {
-                    h2 { "Other memberships" }
-                    (page.render_items("Other memberships", others_shown))
-                    (page_links)
-                }
-            }
+            (render_review_queue(&page, waiting_items))
+            (render_other_memberships(&page, other_items, query.page))
             (page.render_schedule(&reply))
         }
     };
     Ok(Page::new("Access reviews", content))
+}
+
+/// Renders the card with the memberships that wait for the user's decision.
+fn render_review_queue(page: &ReviewsPage<'_>, mut waiting_items: Vec<&v1::ReviewItem>) -> Markup {
+    // In the user's queue, the memberships that may be unnecessary come first.
+    waiting_items.sort_by_key(|item| match item.need.as_str() {
+        "unused" => 0,
+        "redundant" => 1,
+        "unknown" => 2,
+        _ => 3,
+    });
+    let waiting_count = waiting_items.len();
+    waiting_items.truncate(QUEUE_ROWS_MAX);
+
+    html! {
+        section.card {
+            @if waiting_items.is_empty() {
+                (view::empty_state(
+                    "No membership is waiting for you",
+                    "A review lists the members of each guarded group, and when they last needed it.",
+                ))
+            } @else {
+                h2 { (pluralize(waiting_count as u64, "membership")) " to keep or remove" }
+                (page.render_items("Waiting for you", &waiting_items))
+                @if waiting_count > QUEUE_ROWS_MAX {
+                    p.hint { "The next ones appear as you decide these." }
+                }
+            }
+        }
+    }
+}
+
+/// Renders one page of the memberships that do not wait for the user, if there are any.
+fn render_other_memberships(
+    page: &ReviewsPage<'_>,
+    mut other_items: Vec<&v1::ReviewItem>,
+    page_number: usize,
+) -> Markup {
+    // The open ones come first.
+    other_items.sort_by_key(|item| !item.is_open());
+    let (others_shown, page_links) =
+        view::paginate(&other_items, page_number, |number| query_url(PATH, &[("page", number)]));
+
+    html! {
+        @if !other_items.is_empty() {
+            section.card {
+                h2 { "Other memberships" }
+                (page.render_items("Other memberships", others_shown))
+                (page_links)
+            }
+        }
+    }
 }
 
 struct ReviewsPage<'a> {
@@ -257,42 +275,49 @@ pub(crate) async fn submit_decisions(
     Extension(user): CurrentUser,
     Form(fields): Form<FormFields>,
 ) -> PageResult<Response> {
-    let remove = match field_value(&fields, "decision") {
+    let requests = parse_decisions(&fields)?;
+    let mut client = user.console.monitoring_client(&user);
+
+    let mut last_reply = None;
+    let mut awaiting_approval = None;
+    for request in requests {
+        match client.decide_membership(request).await.map_err(PageError::from) {
+            Ok(reply) => last_reply = Some(reply),
+            // An error that names an approval request is not a failure, so the loop continues.
+            Err(error) if error.request.is_some() => awaiting_approval = Some(error),
+            Err(error) => return Err(error),
+        }
+    }
+
+    // The outcome selects the next page. A success must not hide that a removal became a request.
+    let outcome = match awaiting_approval {
+        Some(error) => Err(error),
+        None => last_reply.ok_or_else(|| PageError::invalid("Select at least one membership.")),
+    };
+    redirect_after_change(&user.console, outcome, PATH)
+}
+
+/// Returns the form's decision as one request for each selected membership.
+fn parse_decisions(fields: &FormFields) -> PageResult<Vec<v1::DecideMembershipRequest>> {
+    let remove = match field_value(fields, "decision") {
         "keep" => false,
         "remove" => true,
         _ => return Err(PageError::invalid("Choose whether to keep or remove the memberships.")),
     };
-    let note = field_value(&fields, "note");
-    let mut client = user.console.monitoring_client(&user);
+    let note = field_value(fields, "note");
 
-    // The outcome selects the next page. It keeps this error only if nothing is selected.
-    let mut outcome = Err(PageError::invalid("Select at least one membership."));
-    let mut has_approval_request = false;
-    for membership in field_values(&fields, "membership") {
+    let mut requests = Vec::new();
+    for membership in field_values(fields, "membership") {
         // The value of each check box is the group, a space and the principal.
         let Some((group, principal)) = membership.split_once(' ') else { continue };
-        let request = v1::DecideMembershipRequest {
+        requests.push(v1::DecideMembershipRequest {
             principal: principal.to_owned(),
             group: group.to_owned(),
             remove,
             note: note.to_owned(),
-        };
-
-        let result = client.decide_membership(request).await.map_err(PageError::from);
-        match result {
-            // An error that names an approval request is not a failure, so the loop continues.
-            Err(error) if error.request.is_some() => {
-                has_approval_request = true;
-                outcome = Err(error);
-            }
-            Err(error) => return Err(error),
-            // A later success must not hide that a removal became a request.
-            Ok(_) if has_approval_request => {}
-            Ok(reply) => outcome = Ok(reply),
-        }
+        });
     }
-
-    redirect_after_change(&user.console, outcome, PATH)
+    Ok(requests)
 }
 
 pub(crate) async fn start_review(Extension(user): CurrentUser) -> PageResult<Response> {

@@ -11,7 +11,7 @@ use writ_proto::v1::{self, ApprovalStatus};
 
 use crate::database_ref::engine_of;
 use crate::error::PageResult;
-use crate::lake::{LakeRow, sql_timestamp};
+use crate::lake::{LakeRow, LakeSession, sql_timestamp};
 use crate::user::CurrentUser;
 use crate::view::text::{Message, Untrusted, code_block, sql_block};
 use crate::view::{self, Page, Tone, badge, pluralize, query_url, time};
@@ -71,20 +71,11 @@ impl RuleUsage {
 
 /// Shows the rules in force with their recent use, the templates, and suggestions for new ones.
 pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
-    let mut rules = user.control_plane_client().list_rules(v1::Empty {}).await?.into_inner().rules;
+    let rules = user.control_plane_client().list_rules(v1::Empty {}).await?.into_inner().rules;
 
-    // The lake's statements and approval requests name the rules that decided them.
     let since = sql_timestamp(user.now() - PERIOD_DAYS * time::DAY);
     let mut lake = user.lake_session().await?;
-    let hits_query = format!(
-        "SELECT rules, count(*) AS n FROM statements WHERE time >= {since} AND effect <> 'dry_run' GROUP BY rules"
-    );
-    let requests_query = format!(
-        "SELECT rules, time, status, granted_at, last_event_at, session_id FROM approvals \
-         WHERE time >= {since} ORDER BY time DESC LIMIT {REQUESTS_MAX}"
-    );
-    let hits = lake.query_rows(hits_query).await?;
-    let requests = lake.query_rows(requests_query).await?;
+    let (hits, requests) = load_hits_and_requests(&mut lake, &since).await?;
     let usage = usage_by_rule(&rules, &hits, &requests);
 
     // The lake hides other people's SQL from approvers, but the control plane shows them their
@@ -94,21 +85,10 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
         user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
     let databases = user.environments().await?.databases;
 
-    // Hold rules come first, then the other rules that are counted, each with the most hits first.
-    let unused = RuleUsage::default();
-    let usage_of = |rule: &v1::Rule| usage.get(rule.id.as_str()).unwrap_or(&unused);
-    rules.sort_by_key(|rule| {
-        (rule.effect != "hold", !rule.is_recorded, std::cmp::Reverse(usage_of(rule).hits))
-    });
-
     let reads_all_records = lake.readable_record_scope().is_none();
     let since_iso = time::format_iso(user.now() - PERIOD_DAYS * time::DAY);
-    let titles = ["Rule", "Effect", "#Hits", "#Approved", "#Median wait", "Finding"];
-    let rows = html! {
-        @for rule in &rules {
-            (render_rule_row(rule, usage_of(rule), &since_iso, reads_all_records))
-        }
-    };
+    let rule_count = rules.len() as u64;
+    let table = render_rule_table(rules, &usage, &since_iso, reads_all_records);
 
     let description = format!(
         "The policy in force, and how often each rule decided in the last {PERIOD_DAYS} days."
@@ -121,8 +101,8 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
         }
         (render_templates(&approvals))
         section.card {
-            h2 { (pluralize(rules.len() as u64, "rule")) }
-            (view::table("Rules", &titles, &rows))
+            h2 { (pluralize(rule_count, "rule")) }
+            (table)
             @if requests.len() == REQUESTS_MAX {
                 p.hint {
                     "Approval figures cover the newest "
@@ -132,6 +112,45 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
         }
     };
     Ok(Page::new("Rules", content))
+}
+
+/// Returns the number of statements for each list of deciding rules, and the newest approval
+/// requests. Both start at the SQL timestamp `since`.
+async fn load_hits_and_requests(
+    lake: &mut LakeSession,
+    since: &str,
+) -> PageResult<(Vec<LakeRow>, Vec<LakeRow>)> {
+    let hits_query = format!(
+        "SELECT rules, count(*) AS n FROM statements WHERE time >= {since} AND effect <> 'dry_run' GROUP BY rules"
+    );
+    let requests_query = format!(
+        "SELECT rules, time, status, granted_at, last_event_at, session_id FROM approvals \
+         WHERE time >= {since} ORDER BY time DESC LIMIT {REQUESTS_MAX}"
+    );
+    let hits = lake.query_rows(hits_query).await?;
+    let requests = lake.query_rows(requests_query).await?;
+    Ok((hits, requests))
+}
+
+/// Renders the table of `rules`, with their use since the time `since`.
+fn render_rule_table(
+    mut rules: Vec<v1::Rule>,
+    usage: &BTreeMap<&str, RuleUsage>,
+    since: &str,
+    reads_all_records: bool,
+) -> Markup {
+    // Hold rules come first, then the other rules that are counted, each with the most hits first.
+    let unused = RuleUsage::default();
+    let usage_of = |rule: &v1::Rule| usage.get(rule.id.as_str()).unwrap_or(&unused);
+    rules.sort_by_key(|rule| {
+        (rule.effect != "hold", !rule.is_recorded, std::cmp::Reverse(usage_of(rule).hits))
+    });
+
+    let titles = ["Rule", "Effect", "#Hits", "#Approved", "#Median wait", "Finding"];
+    let rows = html! {
+        @for rule in &rules { (render_rule_row(rule, usage_of(rule), since, reads_all_records)) }
+    };
+    view::table("Rules", &titles, &rows)
 }
 
 /// Adds up the use of each rule, by its id. `hits` has the number of statements for each list of
@@ -195,23 +214,6 @@ fn render_rule_row(rule: &v1::Rule, usage: &RuleUsage, since: &str, is_complete:
     let decided = usage.approved + usage.denied;
     let median_wait = usage.median_wait();
 
-    // Only the first finding that applies is shown.
-    let is_decided_hastily = median_wait.is_none_or(|wait| wait < PLAUSIBLE_REVIEW_TIME_MIN);
-    let finding = html! {
-        @if !rule.is_recorded {
-            span.muted title="Audit records do not name this kind of rule." { "Not counted" }
-        } @else if usage.waiting > 0 {
-            (badge(Tone::Warning, &format!("{} waiting", usage.waiting)))
-        } @else if usage.is_always_approved() && is_decided_hastily {
-            (badge(Tone::Warning, "Always approved within seconds"))
-        } @else if usage.is_always_approved() {
-            (badge(Tone::Info, "Always approved"))
-        } @else if usage.hits == 0 && decided == 0 {
-            @let label = if is_complete { "Never matched" } else { "No match in your records" };
-            (badge(Tone::Neutral, label))
-        }
-    };
-
     html! {
         tr {
             td.rule {
@@ -232,7 +234,29 @@ fn render_rule_row(rule: &v1::Rule, usage: &RuleUsage, since: &str, is_complete:
                 }
             }
             td.number { @if let Some(wait) = median_wait { (time::format_duration(wait)) } }
-            td { (finding) }
+            td { (render_rule_finding(rule, usage, is_complete)) }
+        }
+    }
+}
+
+/// Renders the first finding that applies to a rule's use. `is_complete` is false if the user may
+/// read only some records.
+fn render_rule_finding(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) -> Markup {
+    let decided = usage.approved + usage.denied;
+    let is_decided_hastily =
+        usage.median_wait().is_none_or(|wait| wait < PLAUSIBLE_REVIEW_TIME_MIN);
+    html! {
+        @if !rule.is_recorded {
+            span.muted title="Audit records do not name this kind of rule." { "Not counted" }
+        } @else if usage.waiting > 0 {
+            (badge(Tone::Warning, &format!("{} waiting", usage.waiting)))
+        } @else if usage.is_always_approved() && is_decided_hastily {
+            (badge(Tone::Warning, "Always approved within seconds"))
+        } @else if usage.is_always_approved() {
+            (badge(Tone::Info, "Always approved"))
+        } @else if usage.hits == 0 && decided == 0 {
+            @let label = if is_complete { "Never matched" } else { "No match in your records" };
+            (badge(Tone::Neutral, label))
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::database_ref::{DatabaseRef, engine_label};
 use crate::doctor::{DoctorRun, Finding};
 use crate::error::PageResult;
 use crate::login::redirect;
-use crate::user::{ADMINS, CurrentUser, READERS, SignedInUser};
+use crate::user::{ADMINS, ControlPlaneClient, CurrentUser, READERS, SignedInUser};
 use crate::view::text::{Excerpt, Message, PrincipalName, Untrusted};
 use crate::view::{self, Page, Tone, badge, live_region, pluralize, time};
 
@@ -71,8 +71,8 @@ pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
         }
 
         @if user.is_in_any_group(READERS) {
-            (render_section("Control plane", render_cluster(&user).await))
-            (render_section("Notification channels", render_channels(&user).await))
+            (render_section("Control plane", render_cluster(user.control_plane_client()).await))
+            (render_section("Notification channels", render_channels(user.control_plane_client()).await))
             (render_section("Recent configuration changes", render_config_changes(&user).await))
         } @else {
             p.hint {
@@ -239,8 +239,8 @@ fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
 }
 
 /// Renders the control plane's nodes, the two-administrator rule and the state of the event log.
-async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
-    let status = user.control_plane_client().cluster_status(v1::Empty {}).await?.into_inner();
+async fn render_cluster(mut client: ControlPlaneClient) -> PageResult<Markup> {
+    let status = client.cluster_status(v1::Empty {}).await?.into_inner();
 
     let open_groups = status.rule_options.and_then(|options| options.open_groups);
     let mut open_group_names =
@@ -300,9 +300,8 @@ async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
 }
 
 /// Renders the notification channels, and whether each is failing.
-async fn render_channels(user: &SignedInUser) -> PageResult<Markup> {
-    let channels =
-        user.control_plane_client().list_channels(v1::Empty {}).await?.into_inner().channels;
+async fn render_channels(mut client: ControlPlaneClient) -> PageResult<Markup> {
+    let channels = client.list_channels(v1::Empty {}).await?.into_inner().channels;
     if channels.is_empty() {
         return Ok(view::empty_state(
             "No channels yet",
@@ -379,6 +378,34 @@ fn render_database_row(
     config: &v1::ListEnvironmentsReply,
     fleet: &v1::ListEdgesReply,
 ) -> Markup {
+    // The environment decides which pages of the console are on. Connect is on by default.
+    let configured = config.environments.iter().find(|entry| entry.name == database.environment);
+    let environment = configured.cloned().unwrap_or_default();
+    let is_protected = environment.protected == Some(true);
+    let mut features = Vec::new();
+    if environment.console_connect.unwrap_or(true) {
+        features.push("Connect");
+    }
+    if environment.console_query {
+        features.push("Query");
+    }
+
+    html! {
+        tr {
+            th.name scope="row" {
+                a href=(DatabaseRef::from(database).url("/data")) { (Untrusted(&database.name)) }
+                small { (engine_label(&database.engine)) }
+            }
+            td.name { (render_reachability(database, fleet)) }
+            td { (view::environment_badge(&database.environment, is_protected)) }
+            td { (Untrusted(&database.owner)) }
+            td { @if features.is_empty() { "Off" } @else { (features.join(", ")) } }
+        }
+    }
+}
+
+/// Renders whether the edges of its environment can reach `database`, with the first error.
+fn render_reachability(database: &v1::Database, fleet: &v1::ListEdgesReply) -> Markup {
     // Only the reports of connected edges are current.
     let edges: Vec<_> = fleet
         .edges
@@ -399,31 +426,8 @@ fn render_database_row(
         badge(Tone::Bad, &format!("Unreachable from {} of {all_edges}", failing_edges.len()))
     };
 
-    // The environment decides which pages of the console are on. Connect is on by default.
-    let configured = config.environments.iter().find(|entry| entry.name == database.environment);
-    let environment = configured.cloned().unwrap_or_default();
-    let is_protected = environment.protected == Some(true);
-    let mut features = Vec::new();
-    if environment.console_connect.unwrap_or(true) {
-        features.push("Connect");
-    }
-    if environment.console_query {
-        features.push("Query");
-    }
-
     html! {
-        tr {
-            th.name scope="row" {
-                a href=(DatabaseRef::from(database).url("/data")) { (Untrusted(&database.name)) }
-                small { (engine_label(&database.engine)) }
-            }
-            td.name {
-                (reachability)
-                @if let Some(error) = first_error { small { (Excerpt(error, PROBLEM_CHARS_MAX)) } }
-            }
-            td { (view::environment_badge(&database.environment, is_protected)) }
-            td { (Untrusted(&database.owner)) }
-            td { @if features.is_empty() { "Off" } @else { (features.join(", ")) } }
-        }
+        (reachability)
+        @if let Some(error) = first_error { small { (Excerpt(error, PROBLEM_CHARS_MAX)) } }
     }
 }

@@ -38,41 +38,16 @@ fn next_token(text: &str) -> Option<(Option<&'static str>, usize)> {
     let first = text.chars().next()?;
 
     if let Some(after_dashes) = text.strip_prefix("--") {
-        let length = after_dashes.find(['\n', '\r']).unwrap_or(after_dashes.len());
-        // MySQL needs white space after the dashes. Only PostgreSQL ends the comment at a `\r`.
-        let is_comment_everywhere = length == 0 || after_dashes.starts_with([' ', '\t']);
-        let ends_at_carriage_return = after_dashes[length..].starts_with('\r');
-        if !is_comment_everywhere || ends_at_carriage_return {
-            return None;
-        }
-        return Some((Some("comment"), length + "--".len()));
+        return Some((Some("comment"), line_comment_length(after_dashes)?));
     }
-
     if let Some(after_opening) = text.strip_prefix("/*") {
-        let (body, _) = after_opening.split_once("*/")?;
-        // MySQL and MariaDB interpret some comments. Only PostgreSQL lets comments nest.
-        let may_be_interpreted = body.starts_with(['!', '+', 'M']);
-        let may_nest = body.contains("/*") || body.ends_with('/');
-        if may_be_interpreted || may_nest {
-            return None;
-        }
-        return Some((Some("comment"), body.len() + "/**/".len()));
+        return Some((Some("comment"), block_comment_length(after_opening)?));
     }
 
     match first {
-        '\'' | '"' | '`' => {
-            let (body, _) = text[1..].split_once(first)?;
-            // Whether a backslash escapes a quote depends on the server and its settings.
-            if body.contains('\\') {
-                return None;
-            }
-            // Only MySQL treats a backtick as a quote, so the name must have no special characters.
-            if first == '`' && !body.chars().all(|c| is_word_character(c) || c == ' ') {
-                return None;
-            }
-            let class = if first == '\'' { Some("string") } else { None };
-            Some((class, body.len() + "''".len()))
-        }
+        '\'' => Some((Some("string"), quoted_length(&text[1..], first)?)),
+        // A quoted name has no color.
+        '"' | '`' => Some((None, quoted_length(&text[1..], first)?)),
         // A parameter such as `$1` has no color.
         '$' if text[1..].starts_with(|c: char| c.is_ascii_digit()) => Some((None, 1)),
         // These can start a dollar-quoted string, a MySQL comment or an escape.
@@ -83,6 +58,44 @@ fn next_token(text: &str) -> Option<(Option<&'static str>, usize)> {
         }
         _ => Some((None, 1)),
     }
+}
+
+/// Returns the length of a `--` comment, including the dashes, if all servers agree on it.
+fn line_comment_length(after_dashes: &str) -> Option<usize> {
+    let length = after_dashes.find(['\n', '\r']).unwrap_or(after_dashes.len());
+    // MySQL needs white space after the dashes. Only PostgreSQL ends the comment at a `\r`.
+    let is_comment_everywhere = length == 0 || after_dashes.starts_with([' ', '\t']);
+    let ends_at_carriage_return = after_dashes[length..].starts_with('\r');
+    if !is_comment_everywhere || ends_at_carriage_return {
+        return None;
+    }
+    Some(length + "--".len())
+}
+
+/// Returns the length of a block comment, including its delimiters, if all servers agree on it.
+fn block_comment_length(after_opening: &str) -> Option<usize> {
+    let (body, _) = after_opening.split_once("*/")?;
+    // MySQL and MariaDB interpret some comments. Only PostgreSQL lets comments nest.
+    let may_be_interpreted = body.starts_with(['!', '+', 'M']);
+    let may_nest = body.contains("/*") || body.ends_with('/');
+    if may_be_interpreted || may_nest {
+        return None;
+    }
+    Some(body.len() + "/**/".len())
+}
+
+/// Returns the length of a quoted string or name, including its quotes, if all servers agree on it.
+fn quoted_length(after_quote: &str, quote: char) -> Option<usize> {
+    let (body, _) = after_quote.split_once(quote)?;
+    // Whether a backslash escapes a quote depends on the server and its settings.
+    if body.contains('\\') {
+        return None;
+    }
+    // Only MySQL treats a backtick as a quote, so the name must have no special characters.
+    if quote == '`' && !body.chars().all(|c| is_word_character(c) || c == ' ') {
+        return None;
+    }
+    Some(body.len() + "''".len())
 }
 
 /// Returns true if `c` can be part of a keyword, a number or an unquoted name.

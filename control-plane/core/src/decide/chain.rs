@@ -21,20 +21,53 @@ pub fn chain_events(
     submission: &Submission,
     events: Vec<Event>,
 ) -> Result<Vec<EventEnvelope>, ChainError> {
-    // A command that raises the level explicitly does so in its first event.
+    let events = raise_level_if_needed(state, events);
+    let epoch = epoch_after_events(state, &events);
+
+    // Each event gets the next sequence number, and is chained to the hash of the previous one.
+    let mut seq = state.last;
+    let mut previous_hash = state.last_hash;
+    let mut envelopes = Vec::with_capacity(events.len());
+    let mut actor = submission.actor.clone();
+    for event in events {
+        // The last vote on a configuration change also makes the change. The vote is logged under
+        // the approver's name, and the events from here on under the name of the change's author.
+        if let Event::ApprovalUsed { id, .. } = &event
+            && let Some(approval) = state.approvals.get(id)
+            && approval.request.config().is_some()
+        {
+            actor = ActorName::Principal(approval.request.principal.clone());
+        }
+
+        seq = EventSeq(seq.0.saturating_add(1));
+        let body = EventBody { seq, at: submission.at, actor: actor.clone(), epoch, event };
+        let envelope = EventEnvelope::serialize_and_chain(&body, previous_hash)?;
+        previous_hash = envelope.hash();
+        envelopes.push(envelope);
+    }
+
+    Ok(envelopes)
+}
+
+/// Returns `events`, preceded by a `LevelRaised` event if any of them needs a higher log level.
+fn raise_level_if_needed(state: &ControlState, mut events: Vec<Event>) -> Vec<Event> {
     let required_level = events.iter().map(Event::min_format_level).max().unwrap_or(0);
+    // A command that raises the level explicitly does so in its first event.
     let allowed_level = match events.first() {
         Some(Event::LevelRaised { level, .. }) => *level,
         _ => state.log.level,
     };
-    let mut events = events;
     if required_level > allowed_level {
         events.insert(0, level_raised_event(required_level));
     }
+    events
+}
 
+/// Returns the epoch under which the `events` of one command are logged.
+fn epoch_after_events(state: &ControlState, events: &[Event]) -> Epoch {
     // After a restore, a node may hold a higher epoch than the log. The new epoch must exceed it.
     let mut epoch = state.epoch;
-    for event in &events {
+    for event in events {
         if let Event::EpochPassed { node_epoch, .. } = event {
             epoch = Epoch::max(epoch, *node_epoch);
         }
@@ -42,27 +75,5 @@ pub fn chain_events(
     if events.iter().any(Event::changes_configuration) {
         epoch = Epoch(epoch.0.saturating_add(1));
     }
-
-    // Each event gets the next sequence number, and is chained to the hash of the previous one.
-    let mut seq = state.last;
-    let mut previous_hash = state.last_hash;
-    let mut sealed = Vec::with_capacity(events.len());
-    let mut actor = submission.actor.clone();
-    for event in events {
-        // The vote is the approver's, but the change that follows it is its author's.
-        if let Event::ApprovalUsed { id, .. } = &event
-            && let Some(change) = state.approvals.get(id)
-            && change.request.config().is_some()
-        {
-            actor = ActorName::Principal(change.request.principal.clone());
-        }
-
-        seq = EventSeq(seq.0.saturating_add(1));
-        let body = EventBody { seq, at: submission.at, actor: actor.clone(), epoch, event };
-        let envelope = EventEnvelope::serialize_and_chain(&body, previous_hash)?;
-        previous_hash = envelope.hash();
-        sealed.push(envelope);
-    }
-
-    Ok(sealed)
+    epoch
 }

@@ -3,7 +3,7 @@
 //! Node ids are never reused, because a node that returns without its log must not vote under its
 //! old id.
 
-use writ_model::DurationMs;
+use writ_model::{DurationMs, Timestamp};
 
 use super::chain::level_raised_event;
 use super::gate::options;
@@ -15,6 +15,7 @@ use crate::command::cluster::ClusterCommand;
 use crate::event::{Event, LATEST_FORMAT_LEVEL};
 use crate::state::ControlState;
 use crate::state::callers::{require_group_member, require_system_caller};
+use crate::types::hash::EventHash;
 use crate::types::refusal::Refusal;
 
 /// The maximum lifetime of a node's invitation.
@@ -32,37 +33,12 @@ pub(super) fn decide(
     match command {
         ClusterCommand::InviteNode { hash, expires_at } => {
             require_system_caller(actor)?;
-            if *expires_at > at.plus(INVITATION_LIFETIME_MAX) {
-                return Err(Refusal::Invalid(
-                    "a node's invitation is valid for at most 24 hours".to_owned(),
-                ));
-            }
-
-            // A cluster starts at this version's log level. Raising it later requires an
-            // administrator.
-            let mut events = Vec::new();
-            if nodes.is_untouched() {
-                events.extend(upgrade_format_level_event(state));
-            }
-            events.push(Event::ControlNodeInvited { hash: *hash, expires_at: *expires_at });
-            Ok(events)
+            invite_node(state, at, *hash, *expires_at)
         }
         ClusterCommand::JoinNode { hash, address, highest_node_id } => {
             require_system_caller(actor)?;
-            let Some(expires_at) = nodes.invitations.get(hash) else {
-                return Err(Refusal::JoinToken("is unknown or was already used"));
-            };
-            if *expires_at <= at {
-                return Err(Refusal::JoinToken("has expired"));
-            }
-
-            // The other nodes must be able to connect to the address, so it needs a port.
-            let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
-            if port.is_none() || address.len() > ADDRESS_BYTES_MAX {
-                return Err(Refusal::Invalid(format!(
-                    "invalid address `{address}`; expected host:port"
-                )));
-            }
+            check_invitation(state, at, hash)?;
+            check_address(address)?;
 
             // Ids are never reused, so the new one exceeds every id in the event log and in Raft.
             let id = nodes.last.max(*highest_node_id).saturating_add(1);
@@ -88,6 +64,48 @@ pub(super) fn decide(
         }
         ClusterCommand::Keys(command) => key_rotation::decide(state, (actor, at), command),
     }
+}
+
+/// Returns the events that issue the invitation with this `hash` for a new control plane node.
+fn invite_node(
+    state: &ControlState,
+    at: Timestamp,
+    hash: EventHash,
+    expires_at: Timestamp,
+) -> Result<Vec<Event>, Refusal> {
+    if expires_at > at.plus(INVITATION_LIFETIME_MAX) {
+        return Err(Refusal::Invalid(
+            "a node's invitation is valid for at most 24 hours".to_owned(),
+        ));
+    }
+
+    // A cluster starts at this version's log level. Raising it later requires an administrator.
+    let mut events = Vec::new();
+    if state.log.nodes.is_untouched() {
+        events.extend(upgrade_format_level_event(state));
+    }
+    events.push(Event::ControlNodeInvited { hash, expires_at });
+    Ok(events)
+}
+
+/// Checks that the node's invitation with this `hash` is unused and has not expired.
+fn check_invitation(state: &ControlState, at: Timestamp, hash: &EventHash) -> Result<(), Refusal> {
+    let Some(expires_at) = state.log.nodes.invitations.get(hash) else {
+        return Err(Refusal::JoinToken("is unknown or was already used"));
+    };
+    if *expires_at <= at {
+        return Err(Refusal::JoinToken("has expired"));
+    }
+    Ok(())
+}
+
+/// Checks that a node's address has a port, without which the other nodes cannot connect to it.
+fn check_address(address: &str) -> Result<(), Refusal> {
+    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    if port.is_none() || address.len() > ADDRESS_BYTES_MAX {
+        return Err(Refusal::Invalid(format!("invalid address `{address}`; expected host:port")));
+    }
+    Ok(())
 }
 
 fn upgrade_format_level_event(state: &ControlState) -> Option<Event> {

@@ -36,15 +36,35 @@ impl ControlState {
         // any reviewer.
         let mut groups = vec![self.log.reviews.settings.reviewer_of(group), GROUP_ADMINS];
         groups.dedup();
-        let id = require_group_member(self, actor, &groups)?;
-        let refused = |why: String| Err(Refusal::NotAReviewer(id.to_string(), why));
-        if !self.is_individual_human(id) {
+        let reviewer = require_group_member(self, actor, &groups)?;
+        let refused = |why: String| Err(Refusal::NotAReviewer(reviewer.to_string(), why));
+        if !self.is_individual_human(reviewer) {
             return refused(
                 "only a person can review access; log in under your own name".to_owned(),
             );
         }
 
-        // Collect the member and everyone whom it acts for. The limit on the length ends a cycle.
+        // The reviewer must be independent of the member, and of everyone whom it acts for.
+        let involved = self.member_and_those_it_acts_for(member, at);
+        let is_involved = involved.iter().any(|other| self.may_be_one_person(reviewer, other, at));
+        if !is_involved {
+            return Ok(());
+        }
+        if member == reviewer {
+            return refused("nobody reviews their own access; ask another reviewer".to_owned());
+        }
+        refused(format!(
+            "{member} acts for you, or one person has held the credentials of you both; ask another reviewer"
+        ))
+    }
+
+    /// Returns `member`, its chain of sponsors, and everyone with an unexpired delegation to it.
+    fn member_and_those_it_acts_for<'a>(
+        &'a self,
+        member: &'a PrincipalId,
+        at: Timestamp,
+    ) -> Vec<&'a PrincipalId> {
+        // The limit on the length ends a cycle of sponsors.
         let mut involved: Vec<&PrincipalId> = Vec::new();
         let mut next = Some(member);
         while let Some(current) = next
@@ -54,7 +74,6 @@ impl ControlState {
             next = self.principals.get(current).and_then(|agent| agent.on_behalf_of.as_ref());
         }
 
-        // The member also acts for every person who has an unexpired delegation to it.
         for entry in self.credentials.tokens.outstanding.values() {
             let token = &entry.token;
             if token.principal == *member
@@ -64,17 +83,6 @@ impl ControlState {
                 involved.push(&delegation.terms.person);
             }
         }
-
-        // The reviewer must be independent of all of them.
-        let is_involved = involved.iter().any(|other| self.may_be_one_person(id, other, at));
-        if !is_involved {
-            return Ok(());
-        }
-        if member == id {
-            return refused("nobody reviews their own access; ask another reviewer".to_owned());
-        }
-        refused(format!(
-            "{member} acts for you, or one person has held the credentials of you both; ask another reviewer"
-        ))
+        involved
     }
 }

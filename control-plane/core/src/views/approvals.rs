@@ -244,40 +244,48 @@ fn describe_action(request: &ApprovalRequest) -> String {
 
     // The planner's estimate is the next best.
     if let Some((_, rows)) = estimated_row_change(request) {
-        // The table's size is older than the estimate, and may be smaller.
-        let total = request.table_rows.filter(|total| *total >= rows);
-        let share = match total {
-            Some(total) => format!(" of {}", format_thousands(total)),
-            None => String::new(),
-        };
-        let count = format_thousands(rows);
-        let noun = row_or_rows(total.unwrap_or(rows));
-        return format!(
-            "{keywords} about {count}{share} {noun} in {}{}",
-            format_tables(&written),
-            describe_cascaded_changes(request)
-        );
+        let count = describe_row_estimate(rows, request.table_rows);
+        let cascaded = describe_cascaded_changes(request);
+        return format!("{keywords} about {count} in {}{cascaded}", format_tables(&written));
     }
 
-    // Without a row count, name the objects that change, or else the tables that are read.
-    let mut changed = written;
-    changed.extend(changed_object_names(request));
-    let tables = if changed.is_empty() { read_table_names(request) } else { changed };
-    let target = if tables.is_empty() {
-        format!("in database {}", request.database)
-    } else if request.kinds.len() > 1 && tables.len() > 1 {
-        // With several kinds of statement, "on" would suggest which one applies to which table.
-        format!("involving {}", format_tables(&tables))
-    } else {
-        format!("on {}", format_tables(&tables))
-    };
-
+    // Without a row count, only the affected objects can be named.
+    let target = describe_affected_objects(request, written);
     match &request.subject {
         RequestSubject::Template(template) => {
             format!("add the template {} for {keywords} {target}", template.name)
         }
         RequestSubject::Script(_) => format!("run a script with {keywords} {target}"),
         _ => format!("run {keywords} {target}"),
+    }
+}
+
+/// Formats an estimate of `rows` in a table that has `table_rows`, as in "12 of 4,001 rows".
+fn describe_row_estimate(rows: u64, table_rows: Option<u64>) -> String {
+    let count = format_thousands(rows);
+    match table_rows {
+        // The table's size is older than the estimate, and may be smaller.
+        Some(total) if total >= rows => {
+            format!("{count} of {} {}", format_thousands(total), row_or_rows(total))
+        }
+        _ => format!("{count} {}", row_or_rows(rows)),
+    }
+}
+
+/// Names the `written` tables and the other objects that `request` changes, or else the tables
+/// that it reads, as in "on orders".
+fn describe_affected_objects(request: &ApprovalRequest, written: BTreeSet<String>) -> String {
+    let mut changed = written;
+    changed.extend(changed_object_names(request));
+    let tables = if changed.is_empty() { read_table_names(request) } else { changed };
+
+    if tables.is_empty() {
+        format!("in database {}", request.database)
+    } else if request.kinds.len() > 1 && tables.len() > 1 {
+        // With several kinds of statement, "on" would suggest which one applies to which table.
+        format!("involving {}", format_tables(&tables))
+    } else {
+        format!("on {}", format_tables(&tables))
     }
 }
 

@@ -76,6 +76,55 @@ pub struct Notification {
     pub facts: NotificationFacts,
 }
 
+/// The parts of a notification about an approval request that depend on the kind of event.
+struct ApprovalHeadline {
+    kind: NotificationKind,
+    title: &'static str,
+    /// The outcome, if the event decides the request.
+    decision: Option<&'static str>,
+    /// The deadline, if the notification asks for a confirmation or a vote.
+    expires_at: Option<Timestamp>,
+}
+
+impl ApprovalHeadline {
+    /// Returns the headline for an `event` about `request`, or `None` if it is not announced.
+    fn for_event(event: &Event, request: Option<&ApprovalRequest>) -> Option<Self> {
+        use NotificationKind as Kind;
+        let notice = |kind, title| Self { kind, title, decision: None, expires_at: None };
+        let prompt =
+            |kind, title, deadline| Self { expires_at: Some(deadline), ..notice(kind, title) };
+        let decided = |title, outcome| Self {
+            decision: Some(outcome),
+            ..notice(Kind::ApprovalDecided, title)
+        };
+
+        Some(match event {
+            Event::ApprovalRequested { request, expires_at, .. } => {
+                if request.access().is_some_and(|access| access.emergency) {
+                    notice(Kind::EmergencyAccess, "Emergency access needs review")
+                } else if request.confirm {
+                    prompt(Kind::ConfirmationRequested, "Confirmation needed", *expires_at)
+                } else {
+                    prompt(Kind::ApprovalRequested, "Approval needed", *expires_at)
+                }
+            }
+            // After the confirmation it is the approvers' turn, if the request needs any votes.
+            Event::ApprovalConfirmed { expires_at, .. } if request?.quorum > 0 => {
+                prompt(Kind::ApprovalRequested, "Approval needed", *expires_at)
+            }
+            Event::ApprovalAdvanced { expires_at, .. } => {
+                prompt(Kind::ApprovalRequested, "Approval needed", *expires_at)
+            }
+            Event::ApprovalGranted { .. } => decided("Approved", "approved"),
+            Event::ApprovalDenied { .. } => decided("Denied", "denied"),
+            Event::ApprovalRevoked { .. } => decided("Revoked", "revoked"),
+            Event::ApprovalExpired { .. } => notice(Kind::ApprovalExpired, "Expired"),
+            Event::ApprovalCancelled { .. } => notice(Kind::ApprovalCancelled, "Cancelled"),
+            _ => return None,
+        })
+    }
+}
+
 impl Notification {
     /// Returns the notification for an event, if it has one. `state` may be later than the event.
     #[must_use]
@@ -211,43 +260,14 @@ impl Notification {
         envelope: &EventEnvelope,
         id: &ApprovalId,
     ) -> Option<Self> {
-        use NotificationKind as Kind;
-
         // The request may be missing, because the state retains only the most recent of the ended
         // approvals.
-        let mut request = state.approvals.get(id).map(|approval| &approval.request);
-        // Only a notification that asks for a confirmation or a vote has an expiry time.
-        let mut expiry = None;
-
-        let (kind, title, decision) = match &envelope.event {
-            Event::ApprovalRequested { request: logged, expires_at, .. } => {
-                request = Some(&**logged);
-                if logged.access().is_some_and(|access| access.emergency) {
-                    (Kind::EmergencyAccess, "Emergency access needs review", None)
-                } else if logged.confirm {
-                    expiry = Some(*expires_at);
-                    (Kind::ConfirmationRequested, "Confirmation needed", None)
-                } else {
-                    expiry = Some(*expires_at);
-                    (Kind::ApprovalRequested, "Approval needed", None)
-                }
-            }
-            // After the confirmation it is the approvers' turn, if the request needs any votes.
-            Event::ApprovalConfirmed { expires_at, .. } if request?.quorum > 0 => {
-                expiry = Some(*expires_at);
-                (Kind::ApprovalRequested, "Approval needed", None)
-            }
-            Event::ApprovalAdvanced { expires_at, .. } => {
-                expiry = Some(*expires_at);
-                (Kind::ApprovalRequested, "Approval needed", None)
-            }
-            Event::ApprovalGranted { .. } => (Kind::ApprovalDecided, "Approved", Some("approved")),
-            Event::ApprovalDenied { .. } => (Kind::ApprovalDecided, "Denied", Some("denied")),
-            Event::ApprovalRevoked { .. } => (Kind::ApprovalDecided, "Revoked", Some("revoked")),
-            Event::ApprovalExpired { .. } => (Kind::ApprovalExpired, "Expired", None),
-            Event::ApprovalCancelled { .. } => (Kind::ApprovalCancelled, "Cancelled", None),
-            _ => return None,
+        let request = match &envelope.event {
+            Event::ApprovalRequested { request, .. } => Some(&**request),
+            _ => state.approvals.get(id).map(|approval| &approval.request),
         };
+        let ApprovalHeadline { kind, title, decision, expires_at } =
+            ApprovalHeadline::for_event(&envelope.event, request)?;
 
         // A decision names the principal that made it.
         let voter = match &envelope.actor {
@@ -265,7 +285,7 @@ impl Notification {
         facts.decided_by = voter.map(ToString::to_string);
 
         // Approvers hear of a request only after its person has confirmed it.
-        let is_unconfirmed = kind == Kind::ConfirmationRequested
+        let is_unconfirmed = kind == NotificationKind::ConfirmationRequested
             || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
         if !is_unconfirmed && let Some(request) = request {
             facts.approvers = recipient_groups(kind, &envelope.event, request);
@@ -282,7 +302,7 @@ impl Notification {
             title,
             summary,
             path: format!("/approvals/{id}"),
-            expires_at: expiry,
+            expires_at,
             facts,
         })
     }

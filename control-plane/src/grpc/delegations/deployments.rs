@@ -2,7 +2,7 @@
 
 use tonic::Status;
 use writ_control_core::approvals::{ApprovalCommand, DeploymentCommand, PermittedDeployment};
-use writ_control_core::{ApprovalStatus, EventHash};
+use writ_control_core::{Approval, ApprovalStatus, ControlState, EventHash};
 use writ_model::ApprovalId;
 use writ_model::approval::deployment::RequestedDeployment;
 use writ_node::token::{Audience, TokenClaims};
@@ -117,42 +117,57 @@ impl AdminHandler {
             None
         };
 
-        // End the deployment if the caller reports an outcome. Otherwise, start it if possible.
-        let command = if !request.outcome.is_empty() {
-            Some(DeploymentCommand::End { run_key: Some(run_key), reason: request.outcome })
+        if !request.outcome.is_empty() {
+            let end = DeploymentCommand::End { run_key: Some(run_key), reason: request.outcome };
+            self.submit_deployment_command(caller, &id, end).await?;
         } else if is_granted && blocking_deployment.is_none() {
             let login = caller.login_id().map(str::to_owned);
-            Some(DeploymentCommand::Start { run_key, login })
-        } else {
-            None
-        };
-        if let Some(command) = command {
-            let command = ApprovalCommand::Deployment { id: id.clone(), command };
-            self.leader
-                .submit(caller.actor_name(), command.into())
-                .await
-                .map_err(|e| to_status(&e))?;
+            let start = DeploymentCommand::Start { run_key, login };
+            self.submit_deployment_command(caller, &id, start).await?;
         }
 
         // Read the state again, because the command may have started or ended the deployment.
         let state = self.leader.state();
-        let now = self.leader.now();
         let approval = state.approvals.get(&id).ok_or_else(not_found)?;
-        let mut signed_token = Ok(String::new());
-        if let Some(terms) = active_deployment_delegation(&state, approval, now) {
-            let audience = Audience::Edge(approval.request.environment.clone());
-            let expires_at = terms.expires_at;
-            let claims = TokenClaims {
-                authentication: caller.authentication_facts().cloned(),
-                delegation: Some(terms.clone()),
-                ..TokenClaims::new(caller.actor(), None, audience, now, expires_at, id.to_string())
-            };
-            signed_token = self.sign_for_caller(caller, &claims);
-        }
+        let signed_token = self.sign_deployment_token(&state, caller, approval);
 
         let details = self.approval_details(caller, id.as_str())?;
-        let token = signed_token.map_err(|e| Status::internal(e.to_string()))?;
         let waits_for = blocking_deployment.unwrap_or_default();
-        Ok(v1::RunDeploymentReply { approval: Some(details), token, waits_for })
+        Ok(v1::RunDeploymentReply { approval: Some(details), token: signed_token?, waits_for })
+    }
+
+    /// Submits `command` for the deployment `id` in the caller's name.
+    async fn submit_deployment_command(
+        &self,
+        caller: &Caller,
+        id: &ApprovalId,
+        command: DeploymentCommand,
+    ) -> Result<(), Status> {
+        let command = ApprovalCommand::Deployment { id: id.clone(), command };
+        self.leader.submit(caller.actor_name(), command.into()).await.map_err(|e| to_status(&e))?;
+        Ok(())
+    }
+
+    /// Returns the token with which a deployment's command connects, or an empty string if the
+    /// deployment is not active.
+    fn sign_deployment_token(
+        &self,
+        state: &ControlState,
+        caller: &Caller,
+        approval: &Approval,
+    ) -> Result<String, Status> {
+        let now = self.leader.now();
+        let Some(terms) = active_deployment_delegation(state, approval, now) else {
+            return Ok(String::new());
+        };
+
+        let audience = Audience::Edge(approval.request.environment.clone());
+        let token_id = approval.id.to_string();
+        let claims = TokenClaims {
+            authentication: caller.authentication_facts().cloned(),
+            delegation: Some(terms.clone()),
+            ..TokenClaims::new(caller.actor(), None, audience, now, terms.expires_at, token_id)
+        };
+        self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))
     }
 }

@@ -28,38 +28,8 @@ impl AdminHandler {
         caller: &Caller,
         request: v1::StartDelegationRequest,
     ) -> Result<v1::StartDelegationReply, Status> {
-        let v1::StartDelegationRequest {
-            agent,
-            environment,
-            purpose,
-            valid_ms,
-            budget,
-            oauth_binding,
-        } = request;
-
-        let state = self.leader.state();
         let now = self.leader.now();
-        let id = parse_id("id", &self.ids.new_id("dlg", now))?;
-        let terms = Delegation {
-            id,
-            person: caller.id().clone(),
-            purpose: purpose.trim().to_owned(),
-            budget: budget.map_or(DelegationAmounts::DEFAULT_BUDGET, Into::into),
-            expires_at: now.plus(DurationMs(valid_ms)),
-            deployment: None,
-        };
-
-        // Describe the token that the agent will present to the edges of one environment.
-        let principal = choose_agent(&state, caller.id(), &agent)?;
-        let environment = self.choose_environment(&state, caller, &environment)?;
-        let login = caller.login_id().map(str::to_owned);
-        let requested = IssuedToken {
-            id: terms.id.to_string(),
-            principal,
-            audience: format!("edge/{environment}"),
-            expires_at: terms.expires_at,
-            delegation: Some(Box::new(IssuedDelegation { terms, login })),
-        };
+        let requested = self.describe_agent_token(caller, &request, now)?;
 
         // Record the token in the log. From here on, only the recorded values are used.
         let (issued, state) = self.record_token(caller, requested).await?;
@@ -85,12 +55,41 @@ impl AdminHandler {
             self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
 
         // With an OAuth binding, the reply has a one-time code in place of the token.
-        if oauth_binding.is_empty() {
+        if request.oauth_binding.is_empty() {
             return Ok(v1::StartDelegationReply { delegation, token, code: String::new() });
         }
         let (code, _) =
-            self.issue_one_time_code(caller, &token, issued.expires_at, oauth_binding)?;
+            self.issue_one_time_code(caller, &token, issued.expires_at, request.oauth_binding)?;
         Ok(v1::StartDelegationReply { delegation, token: String::new(), code })
+    }
+
+    /// Describes the token that the requested agent will present to the edges of one environment.
+    fn describe_agent_token(
+        &self,
+        caller: &Caller,
+        request: &v1::StartDelegationRequest,
+        now: Timestamp,
+    ) -> Result<IssuedToken, Status> {
+        let state = self.leader.state();
+        let terms = Delegation {
+            id: parse_id("id", &self.ids.new_id("dlg", now))?,
+            person: caller.id().clone(),
+            purpose: request.purpose.trim().to_owned(),
+            budget: request.budget.map_or(DelegationAmounts::DEFAULT_BUDGET, Into::into),
+            expires_at: now.plus(DurationMs(request.valid_ms)),
+            deployment: None,
+        };
+
+        let principal = choose_agent(&state, caller.id(), &request.agent)?;
+        let environment = self.choose_environment(&state, caller, &request.environment)?;
+        let login = caller.login_id().map(str::to_owned);
+        Ok(IssuedToken {
+            id: terms.id.to_string(),
+            principal,
+            audience: format!("edge/{environment}"),
+            expires_at: terms.expires_at,
+            delegation: Some(Box::new(IssuedDelegation { terms, login })),
+        })
     }
 
     /// Returns the environments in which the caller may connect to a database.

@@ -63,40 +63,53 @@ impl ApiEndpoint {
             }
         }
 
-        // Each `{name}` in the URL sets that scalar field, or else the field of the same name.
-        let mut path_fields = Vec::new();
-        for segment in route.path.split('/') {
-            if let Some(after_brace) = segment.strip_prefix('{')
-                && let Some(name) = after_brace.strip_suffix('}')
-            {
-                let field = scalar_field.clone().or(input.get_field_by_name(name))?;
-                path_fields.push((name, field));
-            }
-        }
-
-        // The query or the body sets the remaining fields, unless the route fills only a scalar.
+        // The query or the body sets the fields that the URL does not, unless the route fills only
+        // a scalar.
+        let path_fields = Self::resolve_path_fields(route.path, &input, scalar_field.as_ref())?;
         let mut other_fields = Vec::new();
-        for field in input.fields() {
-            let is_in_path = path_fields.iter().any(|(_, path_field)| *path_field == field);
-            if scalar_field.is_none() && !is_in_path {
-                other_fields.push(field);
-            }
+        if scalar_field.is_none() {
+            other_fields.extend(input.fields());
+            other_fields.retain(|field| path_fields.iter().all(|(_, in_path)| in_path != field));
         }
 
-        // A paged reply must have a list whose items have string or unsigned integer keys.
-        if let Some((list_name, key_names)) = route.list {
-            let list =
-                method.output().get_field_by_name(list_name).filter(FieldDescriptor::is_list)?;
-            let item_kind = list.kind();
-            for name in key_names {
-                let key_field = item_kind.as_message()?.get_field_by_name(name)?;
-                if !matches!(key_field.kind(), Kind::String | Kind::Uint32 | Kind::Uint64) {
-                    return None;
-                }
-            }
+        if let Some((list_name, key_names)) = route.list
+            && !Self::has_pageable_list(&method.output(), list_name, key_names)
+        {
+            return None;
         }
 
         Some(Self { operation, route, method, wrappers, input, path_fields, other_fields })
+    }
+
+    /// Pairs each `{name}` in a URL path with the field that it sets: `scalar_field` if there is
+    /// one, or else the field of `input` with that name.
+    fn resolve_path_fields(
+        path: &'static str,
+        input: &MessageDescriptor,
+        scalar_field: Option<&FieldDescriptor>,
+    ) -> Option<Vec<(&'static str, FieldDescriptor)>> {
+        let mut path_fields = Vec::new();
+        for segment in path.split('/') {
+            if let Some(after_brace) = segment.strip_prefix('{')
+                && let Some(name) = after_brace.strip_suffix('}')
+            {
+                let field = scalar_field.cloned().or(input.get_field_by_name(name))?;
+                path_fields.push((name, field));
+            }
+        }
+        Some(path_fields)
+    }
+
+    /// Returns true if `reply` has the named list, and its keys are strings or unsigned integers.
+    fn has_pageable_list(reply: &MessageDescriptor, list_name: &str, key_names: &[&str]) -> bool {
+        let Some(list) = reply.get_field_by_name(list_name).filter(FieldDescriptor::is_list) else {
+            return false;
+        };
+        let item_kind = list.kind();
+        key_names.iter().all(|name| {
+            let key = item_kind.as_message().and_then(|item| item.get_field_by_name(name));
+            key.is_some_and(|key| matches!(key.kind(), Kind::String | Kind::Uint32 | Kind::Uint64))
+        })
     }
 
     /// Returns true if the other fields are in the body, and false if they are in the query.
@@ -111,40 +124,14 @@ impl ApiEndpoint {
         query: BTreeMap<String, String>,
         body: &[u8],
     ) -> Result<DynamicMessage, ApiProblem> {
-        // Collect all fields in one JSON object, starting with those of the body.
-        let mut fields: Map<String, Value> = if body.is_empty() && !self.has_body() {
-            Map::new()
-        } else {
-            serde_json::from_slice(body).map_err(|error| {
-                ApiProblem::invalid(format!("the body must be a JSON object: {error}"))
-            })?
-        };
-        if !self.has_body()
-            && let Some(name) = fields.keys().next()
-        {
-            return Err(ApiProblem::invalid(format!(
-                "unknown field `{name}`; this operation takes no body"
-            )));
-        }
-
-        // Add the query parameters. An operation that has a body accepts none.
+        // Collect the fields from the body, the query and the path in one JSON object.
+        let mut fields = self.parse_body(body)?;
         for (name, text) in query {
-            let field = if self.has_body() {
-                None
-            } else {
-                self.other_fields.iter().find(|field| field.name() == name)
-            };
-            let Some(field) = field else {
-                return Err(ApiProblem::invalid(format!("unknown query parameter `{name}`")));
-            };
-            let value = match text.parse::<bool>() {
-                Ok(flag) if field.kind() == Kind::Bool => Value::Bool(flag),
-                _ => json!(text),
-            };
+            let value = self.parse_query_parameter(&name, &text)?;
             fields.insert(name, value);
         }
 
-        // Add the values from the path. The body may repeat one, but must not contradict it.
+        // The body may repeat a value from the path, but must not contradict it.
         for ((name, field), text) in self.path_fields.iter().zip(path) {
             let body_value = fields.insert(field.name().to_owned(), json!(text));
             if body_value.is_some_and(|value| value != text) {
@@ -154,22 +141,57 @@ impl ApiEndpoint {
             }
         }
 
-        // Convert the fields to a message. An error names the field at fault; "." is the root.
-        let mut track = serde_path_to_error::Track::new();
-        let deserializer =
-            serde_path_to_error::Deserializer::new(Value::Object(fields), &mut track);
-        let parsed = DynamicMessage::deserialize(self.input.clone(), deserializer);
-        let mut message = parsed.map_err(|error| match track.path().to_string().as_str() {
-            "." => ApiProblem::invalid(error.to_string()),
-            path => ApiProblem::invalid(format!("{path}: {error}")),
-        })?;
-
         // Wrap the message in the enclosing messages of the gRPC request, innermost first.
+        let mut message = self.deserialize_input(fields)?;
         for field in self.wrappers.iter().rev() {
             let mut wrapper = DynamicMessage::new(field.parent_message().clone());
             wrapper.set_field(field, prost_reflect::Value::Message(message));
             message = wrapper;
         }
         Ok(message)
+    }
+
+    /// Parses the body as a JSON object, which must be empty if the operation takes no body.
+    fn parse_body(&self, body: &[u8]) -> Result<Map<String, Value>, ApiProblem> {
+        if body.is_empty() && !self.has_body() {
+            return Ok(Map::new());
+        }
+
+        let fields: Map<String, Value> = serde_json::from_slice(body).map_err(|error| {
+            ApiProblem::invalid(format!("the body must be a JSON object: {error}"))
+        })?;
+        if !self.has_body()
+            && let Some(name) = fields.keys().next()
+        {
+            return Err(ApiProblem::invalid(format!(
+                "unknown field `{name}`; this operation takes no body"
+            )));
+        }
+        Ok(fields)
+    }
+
+    /// Converts a query parameter to JSON. An operation that has a body accepts no parameters.
+    fn parse_query_parameter(&self, name: &str, text: &str) -> Result<Value, ApiProblem> {
+        let field = match self.other_fields.iter().find(|field| field.name() == name) {
+            Some(field) if !self.has_body() => field,
+            _ => return Err(ApiProblem::invalid(format!("unknown query parameter `{name}`"))),
+        };
+        match text.parse::<bool>() {
+            Ok(flag) if field.kind() == Kind::Bool => Ok(Value::Bool(flag)),
+            _ => Ok(json!(text)),
+        }
+    }
+
+    /// Converts JSON fields to the input message. An error names the field at fault.
+    fn deserialize_input(&self, fields: Map<String, Value>) -> Result<DynamicMessage, ApiProblem> {
+        let mut track = serde_path_to_error::Track::new();
+        let deserializer =
+            serde_path_to_error::Deserializer::new(Value::Object(fields), &mut track);
+        let parsed = DynamicMessage::deserialize(self.input.clone(), deserializer);
+        parsed.map_err(|error| match track.path().to_string().as_str() {
+            // This is the path of the whole message.
+            "." => ApiProblem::invalid(error.to_string()),
+            path => ApiProblem::invalid(format!("{path}: {error}")),
+        })
     }
 }

@@ -130,7 +130,7 @@ async fn read_body(headers: &HeaderMap, body: Body, bytes_max: usize) -> Result<
 impl RouteHandler {
     /// Translates an HTTP request into a gRPC call, and the reply into JSON.
     async fn handle_request(&self, request: Request) -> Result<Response, ApiProblem> {
-        let ApiEndpoint { operation, route, method, .. } = &self.endpoint;
+        let ApiEndpoint { operation, method, .. } = &self.endpoint;
         let (mut head, body) = request.into_parts();
 
         // Authenticate before reading the body, because the size limit depends on the sender.
@@ -139,22 +139,7 @@ impl RouteHandler {
         let sender = self.authenticator.authenticate(operation, &presented);
         let size_limit = self.authenticator.request_size_limit(operation, sender)?;
         let body = read_body(&head.headers, body, size_limit.bytes()).await?;
-
-        // Build the message from the path, the query and the body. The paging parameters are
-        // taken out of the query, because this handler does the paging.
-        let path_parameters = RawPathParams::from_request_parts(&mut head, &())
-            .await
-            .map_err(|error| ApiProblem::invalid(error.body_text()))?;
-        let path_values = path_parameters.iter().map(|(_, value)| value.to_owned()).collect();
-        let query_text = head.uri.query().unwrap_or_default();
-        let mut query: BTreeMap<_, _> =
-            url::form_urlencoded::parse(query_text.as_bytes()).into_owned().collect();
-        let page = if route.list.is_some() {
-            Some(PageRequest::take_from_query(&mut query)?)
-        } else {
-            None
-        };
-        let message = self.endpoint.build_request(path_values, query, &body)?;
+        let (message, page) = self.parse_request(&mut head, &body).await?;
 
         // Call the gRPC method with the client's credentials.
         let request = tonic::Request::from_parts(presented.metadata, Default::default(), message);
@@ -170,22 +155,52 @@ impl RouteHandler {
             return Ok(stream_json_lines(replies.into_inner()));
         }
 
-        // The method returns its whole list. Keep only the requested page.
-        let mut reply = client.unary(request, grpc_path, codec).await?.into_inner();
-        let mut next_page_token = None;
-        if let Some(page) = page
-            && let Some((list, key_fields)) = route.list
-        {
-            next_page_token = Some(page.trim_to_page(&mut reply, list, key_fields));
-        }
-
-        let mut reply_json = to_json(&reply)?;
-        if let Some(token) = next_page_token
-            && let Some(object) = reply_json.as_object_mut()
-        {
-            object.insert("next_page_token".to_owned(), token.into());
-        }
+        let reply = client.unary(request, grpc_path, codec).await?.into_inner();
+        let reply_json = self.reply_to_json(reply, page)?;
         Ok(Json(reply_json).into_response())
+    }
+
+    /// Builds the gRPC message from the path, the query and the body. Returns the paging
+    /// parameters separately, because this handler does the paging.
+    async fn parse_request(
+        &self,
+        head: &mut axum::http::request::Parts,
+        body: &[u8],
+    ) -> Result<(DynamicMessage, Option<PageRequest>), ApiProblem> {
+        let path_parameters = RawPathParams::from_request_parts(head, &())
+            .await
+            .map_err(|error| ApiProblem::invalid(error.body_text()))?;
+        let path_values = path_parameters.iter().map(|(_, value)| value.to_owned()).collect();
+
+        let query_text = head.uri.query().unwrap_or_default();
+        let mut query: BTreeMap<_, _> =
+            url::form_urlencoded::parse(query_text.as_bytes()).into_owned().collect();
+        let page = if self.endpoint.route.list.is_some() {
+            Some(PageRequest::take_from_query(&mut query)?)
+        } else {
+            None
+        };
+
+        let message = self.endpoint.build_request(path_values, query, body)?;
+        Ok((message, page))
+    }
+
+    /// Converts a reply to JSON. A method returns its whole list, so only `page` of it is kept.
+    fn reply_to_json(
+        &self,
+        mut reply: DynamicMessage,
+        page: Option<PageRequest>,
+    ) -> Result<serde_json::Value, Status> {
+        let Some((page, (list, key_fields))) = page.zip(self.endpoint.route.list) else {
+            return to_json(&reply);
+        };
+
+        let next_page_token = page.trim_to_page(&mut reply, list, key_fields);
+        let mut reply_json = to_json(&reply)?;
+        if let Some(object) = reply_json.as_object_mut() {
+            object.insert("next_page_token".to_owned(), next_page_token.into());
+        }
+        Ok(reply_json)
     }
 }
 

@@ -113,7 +113,7 @@ impl SchemaSet {
 
     /// Returns the OpenAPI operation object for `endpoint`, and adds the schemas that it refers to.
     fn describe_operation(&mut self, endpoint: &ApiEndpoint) -> Value {
-        let ApiEndpoint { operation, route, method, input, other_fields, .. } = endpoint;
+        let ApiEndpoint { operation, route, .. } = endpoint;
 
         // The first sentence is the summary. The description has the rest and the permitted groups.
         let (summary, details) = route.description.split_once('.').unwrap_or_default();
@@ -124,44 +124,8 @@ impl SchemaSet {
             description += &format!(" For `{}`.", groups.join("`, `"));
         }
 
-        // The reply of a paged list has an extra field for the token of the next page.
-        let page_token_schema = json!({
-            "type": "string",
-            "description": "the `page_token` of the next page; empty: this is the last one",
-        });
-        let page_token = route.list.is_some().then_some(page_token_schema);
-        let reply_schema = self.message_schema(&method.output(), page_token);
-        let (media_type, success_text) = if method.is_server_streaming() {
-            (STREAM_MEDIA_TYPE, "One object on each line.")
-        } else {
-            ("application/json", "Success.")
-        };
-
-        // Any call can fail. A call that is not a GET can also wait for an approval (202).
-        let mut responses = BTreeMap::new();
-        for status in ERROR_STATUSES {
-            responses.insert(status, json!({"$ref": "#/components/responses/Problem"}));
-        }
-        let success =
-            json!({"description": success_text, "content": {media_type: {"schema": reply_schema}}});
-        responses.insert("200", success);
-        if route.verb != "GET" {
-            responses.insert("202", json!({"$ref": "#/components/responses/PendingChange"}));
-        }
-
-        // The body has the fields of the input that the path does not set.
-        let mut request_body = None;
-        if endpoint.has_body() {
-            let schema = if endpoint.path_fields.is_empty() {
-                self.message_schema(input, None)
-            } else {
-                self.object_schema(other_fields.iter().cloned(), None)
-            };
-            request_body = Some(
-                json!({"required": true, "content": {"application/json": {"schema": schema}}}),
-            );
-        }
-
+        let responses = self.describe_responses(endpoint);
+        let request_body = self.describe_request_body(endpoint);
         let parameters = self.describe_parameters(endpoint);
         let mut object = json!({
             "operationId": route.id,
@@ -177,6 +141,50 @@ impl SchemaSet {
         }
         object = with_field(object, "requestBody", request_body);
         with_description(object, &description)
+    }
+
+    /// Returns the OpenAPI descriptions of an endpoint's responses, by HTTP status.
+    fn describe_responses(&mut self, endpoint: &ApiEndpoint) -> BTreeMap<&'static str, Value> {
+        let ApiEndpoint { route, method, .. } = endpoint;
+
+        // The reply of a paged list has an extra field for the token of the next page.
+        let page_token_schema = json!({
+            "type": "string",
+            "description": "the `page_token` of the next page; empty: this is the last one",
+        });
+        let page_token = route.list.is_some().then_some(page_token_schema);
+        let reply_schema = self.message_schema(&method.output(), page_token);
+        let (media_type, success_text) = if method.is_server_streaming() {
+            (STREAM_MEDIA_TYPE, "One object on each line.")
+        } else {
+            ("application/json", "Success.")
+        };
+        let success =
+            json!({"description": success_text, "content": {media_type: {"schema": reply_schema}}});
+
+        // Any call can fail. A call that is not a GET can also wait for an approval (202).
+        let mut responses = BTreeMap::new();
+        for status in ERROR_STATUSES {
+            responses.insert(status, json!({"$ref": "#/components/responses/Problem"}));
+        }
+        responses.insert("200", success);
+        if route.verb != "GET" {
+            responses.insert("202", json!({"$ref": "#/components/responses/PendingChange"}));
+        }
+        responses
+    }
+
+    /// Describes an endpoint's body, which has the fields of the input that the path does not set.
+    fn describe_request_body(&mut self, endpoint: &ApiEndpoint) -> Option<Value> {
+        if !endpoint.has_body() {
+            return None;
+        }
+        let schema = if endpoint.path_fields.is_empty() {
+            self.message_schema(&endpoint.input, None)
+        } else {
+            self.object_schema(endpoint.other_fields.iter().cloned(), None)
+        };
+        Some(json!({"required": true, "content": {"application/json": {"schema": schema}}}))
     }
 
     /// Returns the OpenAPI descriptions of an endpoint's path, query and header parameters.

@@ -90,77 +90,104 @@ pub(super) async fn handle_click(
     workspace: &Workspace,
     payload: &Value,
 ) -> Option<Value> {
-    let text = |pointer: &str| text_at(payload, pointer);
+    let RefusedVote { problem, console_page } =
+        cast_vote(notifier, workspace, payload).await.err()?;
+    let user = text_at(payload, "/user/id");
+    tracing::info!(?user, problem, "refused a vote from Slack");
 
-    // Only the Approve and Deny buttons are handled.
+    let text = format!("Your vote was not counted: {problem}.");
+    Some(render_reply(notifier, &text, console_page.as_deref()))
+}
+
+/// Why a vote from Slack was not counted.
+struct RefusedVote {
+    problem: String,
+    /// The path of the console page that the reply links to.
+    console_page: Option<String>,
+}
+
+impl RefusedVote {
+    fn without_link(problem: String) -> Self {
+        Self { problem, console_page: None }
+    }
+
+    fn with_link(problem: String, console_page: &str) -> Self {
+        Self { problem, console_page: Some(console_page.to_owned()) }
+    }
+}
+
+/// Submits the vote that a click on Approve or Deny stands for. Any other click is ignored.
+async fn cast_vote(
+    notifier: &Notifier,
+    workspace: &Workspace,
+    payload: &Value,
+) -> Result<(), RefusedVote> {
+    let text = |pointer: &str| text_at(payload, pointer);
     let approve = match (text("/type"), text("/actions/0/action_id")) {
         ("block_actions", APPROVE_ACTION) => true,
         ("block_actions", DENY_ACTION) => false,
-        _ => return None,
-    };
-
-    let refuse = |problem: String, path| {
-        tracing::info!(user = ?text("/user/id"), problem, "refused a vote from Slack");
-        Some(render_reply(notifier, &format!("Your vote was not counted: {problem}."), path))
+        _ => return Ok(()),
     };
 
     // In a shared channel, `team` is the app's workspace also for a guest from another.
     let teams = [text("/team/id"), text("/user/team_id")];
-    let account = match account_in_workspace(workspace, &teams, text("/user/id")) {
-        Ok(account) => account,
-        Err(problem) => return refuse(problem, None),
-    };
+    let account = account_in_workspace(workspace, &teams, text("/user/id"))
+        .map_err(RefusedVote::without_link)?;
 
-    // A click can arrive before the log has recorded its message. In that case, wait for it.
-    let conversation = text("/container/channel_id");
-    let message_ts = text("/container/message_ts");
-    let is_recorded = notifier
-        .leader
-        .state()
-        .find_approval_of_slack_message(&workspace.name, conversation, message_ts)
-        .is_some();
-    if !is_recorded {
-        // Whoever posts a message holds this lock until the message is recorded.
-        drop(notifier.slack.posting.write().await);
-    }
-
-    // A click counts only once, and only while it is recent.
+    wait_until_message_is_recorded(notifier, workspace, payload).await;
     let state = notifier.leader.state();
     let now = notifier.leader.now();
-    match notifier.slack.clicks.is_new(&account, text("/actions/0/action_ts"), now) {
-        Ok(true) => {}
-        Ok(false) => return None,
-        Err(problem) => return refuse(problem, None),
+
+    // A click counts only once, and only while it is recent.
+    let is_new = notifier.slack.clicks.is_new(&account, text("/actions/0/action_ts"), now);
+    if !is_new.map_err(RefusedVote::without_link)? {
+        return Ok(());
     }
 
-    // The Slack account must be linked to a Writ user.
-    let voter = match state.slack_voter(&account, now) {
-        Ok(voter) => voter.clone(),
-        Err(refusal) => return refuse(refusal.to_string(), Some(LINK_PAGE)),
-    };
-
-    // The message must show a request that is still pending.
-    let Some(approval) =
-        state.find_approval_of_slack_message(&workspace.name, conversation, message_ts)
-    else {
-        let problem = "Writ does not know this message; use the inbox".to_owned();
-        return refuse(problem, Some("/inbox"));
-    };
+    // The Slack account must be linked to a Writ user, and the request must still be pending.
+    let voter = state
+        .slack_voter(&account, now)
+        .map_err(|refusal| RefusedVote::with_link(refusal.to_string(), LINK_PAGE))?;
+    let approval = find_clicked_approval(&state, workspace, payload)?;
     let approval_page = format!("/approvals/{}", approval.id);
     if approval.status != ApprovalStatus::Pending {
-        return refuse("the request has already ended".to_owned(), Some(&approval_page));
+        let problem = "the request has already ended".to_owned();
+        return Err(RefusedVote::with_link(problem, &approval_page));
     }
 
     // Submit the vote as that user, with the reason that was typed into the message.
     let reason_pointer = format!("/state/values/{REASON_FIELD}/{REASON_FIELD}/value");
     let reason = text(&reason_pointer).trim().to_owned();
-    let follow_up = notifier.ids.new_id("apr", now).parse().ok()?;
+    let Ok(follow_up) = notifier.ids.new_id("apr", now).parse() else { return Ok(()) };
     let vote = SlackVote { account, id: approval.id.clone(), approve, reason, follow_up };
     let command = ApprovalCommand::VoteInSlack(Box::new(vote));
-    match submit_as(notifier, voter, command.into()).await {
-        Ok(_) => None,
-        Err(problem) => refuse(problem, Some(&approval_page)),
+    let submitted = submit_as(notifier, voter.clone(), command.into()).await;
+    submitted.map_err(|problem| RefusedVote::with_link(problem, &approval_page))
+}
+
+/// Waits for the messages that are being posted, if the clicked one is not in the log yet.
+async fn wait_until_message_is_recorded(notifier: &Notifier, workspace: &Workspace, click: &Value) {
+    let is_recorded = find_clicked_approval(&notifier.leader.state(), workspace, click).is_ok();
+    if !is_recorded {
+        // Whoever posts a message holds this lock until the message is recorded.
+        drop(notifier.slack.posting.write().await);
     }
+}
+
+/// Returns the approval request that the clicked message shows.
+fn find_clicked_approval<'s>(
+    state: &'s writ_control_core::ControlState,
+    workspace: &Workspace,
+    click: &Value,
+) -> Result<&'s writ_control_core::Approval, RefusedVote> {
+    let conversation = text_at(click, "/container/channel_id");
+    let message_ts = text_at(click, "/container/message_ts");
+    state.find_approval_of_slack_message(&workspace.name, conversation, message_ts).ok_or_else(
+        || {
+            let problem = "Writ does not know this message; use the inbox".to_owned();
+            RefusedVote::with_link(problem, "/inbox")
+        },
+    )
 }
 
 /// Runs `/writ`, and returns the answer, which only its sender sees.

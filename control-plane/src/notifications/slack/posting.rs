@@ -28,47 +28,63 @@ pub(in crate::notifications) fn plan_deliveries(
     channel: &Channel,
     envelope: &EventEnvelope,
 ) -> Vec<Delivery> {
-    use NotificationKind as Kind;
     let notification = Notification::from_event(state, envelope);
-    let is_selected =
-        notification.as_ref().is_some_and(|notification| channel.filter.matches(notification));
+    let approval = envelope.event.approval_id().and_then(|id| state.approvals.get(id));
+    let is_vote = matches!(envelope.event, Event::ApprovalVoted { .. });
 
-    // An event that concerns no approval gets a plain message, if the channel's filter selects it.
-    let Some(approval) = envelope.event.approval_id().and_then(|id| state.approvals.get(id)) else {
-        return match notification {
-            Some(notification) if is_selected => vec![Delivery::Plain(notification)],
-            _ => Vec::new(),
-        };
-    };
+    match (approval, notification) {
+        (Some(approval), Some(notification)) => {
+            plan_approval_deliveries(channel, approval, notification)
+        }
+        // A vote updates the posted message, even without a notification.
+        (Some(approval), None) if is_vote && is_posted_in(channel, approval) => {
+            vec![Delivery::Slack(SlackDelivery::Request(approval.id.clone()))]
+        }
+        (None, Some(notification)) if channel.filter.matches(&notification) => {
+            vec![Delivery::Plain(notification)]
+        }
+        _ => Vec::new(),
+    }
+}
 
-    // An event without a notification matters only if it is a vote on a request that this channel
-    // has posted. The posted message is then updated.
-    let is_posted = approval.slack_messages.iter().any(|message| message.channel == channel.name);
-    let show_request = Delivery::Slack(SlackDelivery::Request(approval.id.clone()));
-    let Some(notification) = notification else {
-        let is_vote = matches!(envelope.event, Event::ApprovalVoted { .. });
-        return if is_posted && is_vote { vec![show_request] } else { Vec::new() };
-    };
+/// Returns true if `channel` has posted a message for `approval`.
+fn is_posted_in(channel: &Channel, approval: &Approval) -> bool {
+    approval.slack_messages.iter().any(|message| message.channel == channel.name)
+}
 
-    // Approvers hear of a request only after its person has confirmed it, and only if it needs
-    // votes. Otherwise, the only possible message asks that person to confirm.
-    let asks_to_confirm = notification.kind == Kind::ConfirmationRequested;
-    if asks_to_confirm || approval.is_unconfirmed() || approval.request.quorum == 0 {
-        let is_confirmation_due = is_selected && asks_to_confirm && approval.is_unconfirmed();
-        if is_confirmation_due && let Some(confirmer) = approval.request.confirmer() {
+/// Returns what a Slack app delivers for a notification about an approval request.
+fn plan_approval_deliveries(
+    channel: &Channel,
+    approval: &Approval,
+    notification: Notification,
+) -> Vec<Delivery> {
+    use NotificationKind as Kind;
+    let is_selected = channel.filter.matches(&notification);
+
+    // A request for confirmation goes only to the person who must confirm.
+    if notification.kind == Kind::ConfirmationRequested {
+        if is_selected
+            && approval.is_unconfirmed()
+            && let Some(confirmer) = approval.request.confirmer()
+        {
             let confirmation = SlackDelivery::Confirmation(confirmer.clone(), notification);
             return vec![Delivery::Slack(confirmation)];
         }
         return Vec::new();
     }
 
+    // Approvers hear of a request only after it is confirmed, and only if it needs votes.
+    if approval.is_unconfirmed() || approval.request.quorum == 0 {
+        return Vec::new();
+    }
+
     // A posted message is kept up to date, even for events that the filter does not select.
-    if !is_selected && !is_posted {
+    if !is_selected && !is_posted_in(channel, approval) {
         return Vec::new();
     }
 
     // When the request ends, its requester is also told the outcome.
-    let mut deliveries = vec![show_request];
+    let mut deliveries = vec![Delivery::Slack(SlackDelivery::Request(approval.id.clone()))];
     if matches!(notification.kind, Kind::ApprovalDecided | Kind::ApprovalExpired) {
         let outcome = SlackDelivery::Outcome(approval.id.clone(), notification);
         deliveries.push(Delivery::Slack(outcome));
@@ -84,7 +100,7 @@ pub(in crate::notifications) struct PostingMemory {
     last_sent: Value,
 }
 
-/// Makes one attempt at a delivery.
+/// Makes one attempt to post a request in the channel, or to send a direct message about one.
 pub(in crate::notifications) async fn deliver(
     notifier: &Notifier,
     channel: &Channel,
@@ -102,8 +118,7 @@ pub(in crate::notifications) async fn deliver(
     let state = notifier.leader.state();
     let approval_link = |id: &ApprovalId| notifier.console_link(&format!("/approvals/{id}"));
 
-    // A request is shown in the channel. The other deliveries are direct messages to a person.
-    let (person, content) = match delivery {
+    match delivery {
         SlackDelivery::Request(id) => {
             let Some(approval) = state.approvals.get(id) else { return Ok(()) };
             let link = approval_link(id);
@@ -113,18 +128,11 @@ pub(in crate::notifications) async fn deliver(
                 post_or_update(notifier, channel, api, workspace, approval, &content).await?;
                 memory.last_sent = content;
             }
-            return Ok(());
+            Ok(())
         }
         SlackDelivery::Outcome(id, notification) => {
             let Some(approval) = state.approvals.get(id) else { return Ok(()) };
-
-            // Several channels can show a request. The first one in each workspace sends the direct
-            // message.
-            let first_message =
-                approval.slack_messages.iter().find(|message| message.workspace == *workspace);
-            let is_first_channel =
-                first_message.is_some_and(|message| message.channel == channel.name);
-            if !is_first_channel {
+            if !is_outcome_sender(channel, workspace, approval) {
                 return Ok(());
             }
 
@@ -132,17 +140,34 @@ pub(in crate::notifications) async fn deliver(
             let person =
                 approval.request.on_behalf_of.last().unwrap_or(&approval.request.principal);
             let link = approval_link(id);
-            (person, render_outcome(approval, &notification.title, link.as_deref()))
+            let content = render_outcome(approval, &notification.title, link.as_deref());
+            send_direct_message(api, &state, workspace, person, content).await
         }
         SlackDelivery::Confirmation(person, notification) => {
             let link = notifier.console_link(&notification.path);
-            (person, payload::slack_body(notification, link.as_deref()))
+            let content = payload::slack_body(notification, link.as_deref());
+            send_direct_message(api, &state, workspace, person, content).await
         }
-    };
+    }
+}
 
-    // A direct message needs an unexpired link to an account in this workspace.
+/// Returns true if `channel` tells the requester the outcome. Several channels can show a request,
+/// and only the first one in each workspace does this.
+fn is_outcome_sender(channel: &Channel, workspace: &str, approval: &Approval) -> bool {
+    let first = approval.slack_messages.iter().find(|message| message.workspace == workspace);
+    first.is_some_and(|message| message.channel == channel.name)
+}
+
+/// Sends `content` to `person`, if that person has an unexpired link to an account in `workspace`.
+async fn send_direct_message(
+    api: SlackApi<'_>,
+    state: &ControlState,
+    workspace: &str,
+    person: &PrincipalId,
+    content: Value,
+) -> Result<(), DeliveryError> {
     if let Some(slack_link) = state.slack_link(person)
-        && slack_link.account.workspace == *workspace
+        && slack_link.account.workspace == workspace
         && api.now < slack_link.expires_at
     {
         api.post_message(&slack_link.account.user, content).await?;

@@ -38,7 +38,6 @@ struct InviteForm {
 impl InviteForm {
     /// Renders the form that invites a new person, or the owner of an existing account.
     async fn render(self, user: &SignedInUser) -> PageResult {
-        let Self { fields, refusal } = self;
         if !user.is_in_any_group(ADMINS) {
             return Err(PageError::forbidden("Members of `admins` can invite people."));
         }
@@ -47,18 +46,9 @@ impl InviteForm {
         let identities = client.list_identities(v1::Empty {}).await?.into_inner();
         let providers = client.list_providers(v1::Empty {}).await?.into_inner().names;
 
-        // If a new account was refused because its name is taken, the form must not turn into an
-        // invitation for the existing account.
-        let name = field_value(&fields, "name");
-        let is_refused_new_account = refusal.is_some() && field_value(&fields, "exists").is_empty();
-        let is_name_taken = identities
-            .principals
-            .iter()
-            .any(|principal| principal.id.strip_prefix("user:") == Some(name));
-        let is_for_existing_account = is_name_taken && !is_refused_new_account;
-
+        let name = field_value(&self.fields, "name");
         let content = html! {
-            @if let Some(error) = &refusal { (error.render_notice()) }
+            @if let Some(error) = &self.refusal { (error.render_notice()) }
             @if !providers.is_empty() {
                 p.notice.info {
                     "People with an account at " (Untrusted(&providers.join(" or ")))
@@ -69,7 +59,7 @@ impl InviteForm {
 
             form.stack method="post" action="/access/invite" {
                 (user.csrf_field())
-                @if is_for_existing_account {
+                @if self.is_for_existing_account(&identities.principals) {
                     input type="hidden" name="name" value=(name);
                     input type="hidden" name="exists" value="true";
                     p {
@@ -77,7 +67,7 @@ impl InviteForm {
                         strong { (Untrusted(name)) } "."
                     }
                 } @else {
-                    (render_new_account_fields(&fields, &identities.groups))
+                    (render_new_account_fields(&self.fields, &identities.groups))
                 }
                 .buttons {
                     button.primary { "Create the invitation" }
@@ -87,10 +77,24 @@ impl InviteForm {
         };
 
         let mut page = view::dialog("Invite a person", &content);
-        if let Some(error) = refusal {
+        if let Some(error) = self.refusal {
             page.status = error.status;
         }
         Ok(page)
+    }
+
+    /// Returns true if the form invites the owner of one of `principals`, and not a new person.
+    fn is_for_existing_account(&self, principals: &[v1::Principal]) -> bool {
+        // If a new account was refused because its name is taken, the form must not turn into an
+        // invitation for the existing account.
+        let is_refused_new_account =
+            self.refusal.is_some() && field_value(&self.fields, "exists").is_empty();
+        if is_refused_new_account {
+            return false;
+        }
+
+        let name = field_value(&self.fields, "name");
+        principals.iter().any(|principal| principal.id.strip_prefix("user:") == Some(name))
     }
 }
 
@@ -175,7 +179,7 @@ async fn add_and_invite(
     let is_new_account = field_value(fields, "exists").is_empty();
     if is_new_account {
         // Adding an identical account succeeds, and the invitation would give it to another person.
-        let principals = super::load_principals(user).await?;
+        let principals = super::load_principals(user.control_plane_client()).await?;
         if principals.iter().any(|principal| principal.id.eq_ignore_ascii_case(id)) {
             return Err(PageError::invalid(format!(
                 "`{id}` already exists. Choose another name, or invite that person from their own page."

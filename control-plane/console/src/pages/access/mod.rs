@@ -11,7 +11,7 @@ use writ_model::text::format_thousands;
 use writ_proto::v1::{self, SessionState};
 
 use crate::error::{PageError, PageResult};
-use crate::user::{ADMINS, CurrentUser, SignedInUser};
+use crate::user::{ADMINS, ControlPlaneClient, CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted};
 use crate::view::{
     self, Page, Tone, badge, detail_entry, live_region, pluralize, query_url, text_detail_entry,
@@ -82,13 +82,10 @@ fn matches_search(search: &str, texts: &[&str]) -> bool {
     texts.iter().any(|text| text.to_lowercase().contains(&search))
 }
 
-pub(super) async fn load_edge_sessions(user: &SignedInUser) -> PageResult<Vec<v1::EdgeSessions>> {
-    Ok(user
-        .control_plane_client()
-        .list_sessions(v1::ListSessionsRequest::default())
-        .await?
-        .into_inner()
-        .edges)
+pub(super) async fn load_edge_sessions(
+    mut client: ControlPlaneClient,
+) -> PageResult<Vec<v1::EdgeSessions>> {
+    Ok(client.list_sessions(v1::ListSessionsRequest::default()).await?.into_inner().edges)
 }
 
 /// Lists the live sessions of all edges that match the search, oldest first.
@@ -100,7 +97,7 @@ pub(crate) async fn show_sessions(
     const COLUMNS: [&str; 7] =
         ["Who", "Database", "Client", "Connected", "State", "#Statements", "Action"];
 
-    let edges = load_edge_sessions(&user).await?;
+    let edges = load_edge_sessions(user.control_plane_client()).await?;
     let databases = user.environments().await?.databases;
 
     let mut sessions = Vec::new();
@@ -224,8 +221,8 @@ fn render_session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> M
     }
 }
 
-async fn load_principals(user: &SignedInUser) -> PageResult<Vec<v1::Principal>> {
-    Ok(user.control_plane_client().list_identities(v1::Empty {}).await?.into_inner().principals)
+async fn load_principals(mut client: ControlPlaneClient) -> PageResult<Vec<v1::Principal>> {
+    Ok(client.list_identities(v1::Empty {}).await?.into_inner().principals)
 }
 
 /// Lists the people, the agents or the services that match the search.
@@ -240,7 +237,7 @@ pub(crate) async fn show_principals(
         .unwrap_or(PRINCIPAL_KIND_TABS[0]);
 
     // A principal's id starts with its kind, as in `user:dana`.
-    let mut principals = load_principals(&user).await?;
+    let mut principals = load_principals(user.control_plane_client()).await?;
     principals.retain(|principal| principal.id.starts_with(kind));
     principals.retain(|principal| {
         let groups = principal.shown_groups(user.now()).join(" ");
@@ -312,7 +309,7 @@ pub(crate) async fn show_end_session_dialog(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
-    let edges = load_edge_sessions(&user).await?;
+    let edges = load_edge_sessions(user.control_plane_client()).await?;
     let mut sessions = edges.into_iter().flat_map(|edge| edge.sessions);
     let Some(session) = sessions.find(|session| session.session == query.id) else {
         let message = "This session has already ended, or its edge is not answering.";
@@ -372,7 +369,7 @@ pub(crate) async fn show_disable_dialog(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
-    let principals = load_principals(&user).await?;
+    let principals = load_principals(user.control_plane_client()).await?;
     let Some(principal) = principals.iter().find(|principal| principal.id == query.id) else {
         return Err(PageError::not_found("There is no such person, agent or service."));
     };

@@ -57,7 +57,7 @@ pub(crate) async fn show_principal(
         with_columns: true,
         search: String::new(),
     };
-    let access = home::describe_access(&user, request).await;
+    let access = home::describe_access(user.control_plane_client(), request).await;
     let account_card = render_account(&user, principal).await;
 
     // An id starts with the principal's kind, as in `user:dana`.
@@ -246,7 +246,10 @@ pub(crate) async fn set_groups(
     Form(fields): Form<FormFields>,
 ) -> PageResult<Response> {
     let id = field_value(&fields, "id");
-    let current = super::load_principals(&user).await?.into_iter().find(|it| it.id == id);
+    let current = super::load_principals(user.control_plane_client())
+        .await?
+        .into_iter()
+        .find(|it| it.id == id);
     // An old page must not give back a group that somebody has since removed. The control plane refuses other users.
     if user.is_in_any_group(ADMINS)
         && current.is_some_and(|it| it.groups.join(",") != field_value(&fields, "before"))

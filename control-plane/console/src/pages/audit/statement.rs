@@ -140,7 +140,6 @@ async fn load_approval(lake: &mut LakeSession, id: &str) -> PageResult<Option<La
 fn render_statement_details(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
     const BIND_VALUES_CHARS_MAX: usize = 2_000;
 
-    // These entries say what was decided, and what became of the statement.
     let decision = html! {
         (crate::pages::audit::decision_badge(row)) " " (Untrusted(row.text("reason")))
     };
@@ -153,13 +152,6 @@ fn render_statement_details(row: &LakeRow, approval: Option<&LakeRow>) -> Markup
     let bind_values = row.text("bind_values");
     let has_bind_values = !matches!(bind_values, "" | "[]");
 
-    // These entries say where the statement came from.
-    let delegation_id = row.text("delegation_id");
-    let session_id = row.text("session_id");
-    let database = format!("{} in {}", row.text("database"), row.text("environment"));
-    let recorded_by =
-        format!("{}, under configuration epoch {}", row.text("source"), row.text("epoch"));
-
     html! {
         dl.facts {
             (detail_entry("Decision", &decision))
@@ -171,24 +163,36 @@ fn render_statement_details(row: &LakeRow, approval: Option<&LakeRow>) -> Markup
                     code { (Excerpt(bind_values, BIND_VALUES_CHARS_MAX)) }
                 }))
             }
-
-            // Only an agent's statement has a delegation, which states its purpose.
-            @if !delegation_id.is_empty() {
-                @let delegation_url = view::query_url("/agents", &[("delegation", delegation_id)]);
-                (detail_entry("Purpose", &html! {
-                    a href=(delegation_url) { (Untrusted(row.text("purpose"))) }
-                }))
-            }
-            (detail_entry("Time", &time::render_optional_time(row.time("time"))))
-            (text_detail_entry("Database", &database))
-            (text_detail_entry("Database role", row.text("database_role")))
-            (text_detail_entry("Application", row.text("application_name")))
-            (text_detail_entry("Client address", row.text("client_address")))
-            (detail_entry("Session", &html! {
-                a href={ "/audit/sessions/" (session_id) } { (Untrusted(session_id)) }
-            }))
-            (text_detail_entry("Recorded by", &recorded_by))
+            (render_statement_origin(row))
         }
+    }
+}
+
+/// Renders the entries that say when the statement in `row` was sent, and where it came from.
+fn render_statement_origin(row: &LakeRow) -> Markup {
+    let delegation_id = row.text("delegation_id");
+    let session_id = row.text("session_id");
+    let database = format!("{} in {}", row.text("database"), row.text("environment"));
+    let recorded_by =
+        format!("{}, under configuration epoch {}", row.text("source"), row.text("epoch"));
+
+    html! {
+        // Only an agent's statement has a delegation, which states its purpose.
+        @if !delegation_id.is_empty() {
+            @let delegation_url = view::query_url("/agents", &[("delegation", delegation_id)]);
+            (detail_entry("Purpose", &html! {
+                a href=(delegation_url) { (Untrusted(row.text("purpose"))) }
+            }))
+        }
+        (detail_entry("Time", &time::render_optional_time(row.time("time"))))
+        (text_detail_entry("Database", &database))
+        (text_detail_entry("Database role", row.text("database_role")))
+        (text_detail_entry("Application", row.text("application_name")))
+        (text_detail_entry("Client address", row.text("client_address")))
+        (detail_entry("Session", &html! {
+            a href={ "/audit/sessions/" (session_id) } { (Untrusted(session_id)) }
+        }))
+        (text_detail_entry("Recorded by", &recorded_by))
     }
 }
 

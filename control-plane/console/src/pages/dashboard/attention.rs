@@ -9,7 +9,7 @@ use crate::pages::audit::filter::AuditFilter;
 use crate::pages::inbox::can_vote_now;
 use crate::pages::reviews::{self, OpenReviews};
 use crate::pages::system::node_health;
-use crate::user::{OPERATORS, READERS, SignedInUser};
+use crate::user::{ControlPlaneClient, OPERATORS, READERS, SignedInUser};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
 use crate::view::{Tone, badge, pluralize, time};
 
@@ -17,6 +17,8 @@ use crate::view::{Tone, badge, pluralize, time};
 const ITEMS_MAX: usize = 8;
 /// The most alerts among them.
 const ALERTS_MAX: usize = 4;
+/// The problem of a node or a channel is cut to this length.
+const PROBLEM_CHARS_MAX: usize = 120;
 /// The number of refusals from which a principal is listed.
 const REFUSALS_MIN: u64 = 10;
 
@@ -33,7 +35,7 @@ pub(super) async fn render(
     lake: &mut LakeSession,
     filter: &AuditFilter,
 ) -> PageResult<Markup> {
-    let mut items = request_items(user).await?;
+    let mut items = request_items(user.control_plane_client()).await?;
     items.extend(review_item(&OpenReviews::load(user).await));
     items.extend(system_items(user).await?);
     items.extend(audit_items(lake, filter).await?);
@@ -61,9 +63,9 @@ fn review_item(open: &OpenReviews) -> Option<Item> {
 
 /// Returns the dashboard's items about approval requests: those that the user can decide,
 /// unreviewed emergency access, and services in observe mode.
-async fn request_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
+async fn request_items(mut client: ControlPlaneClient) -> PageResult<Vec<Item>> {
     let request = v1::ListApprovalsRequest { all: true, recent: 0 };
-    let reply = user.control_plane_client().list_approvals(request).await?;
+    let reply = client.list_approvals(request).await?;
     let approvals = reply.into_inner().approvals;
 
     // Ordinary requests share one item. Emergency access is listed separately below.
@@ -100,27 +102,12 @@ async fn request_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
 /// Returns the dashboard's items about unhealthy nodes, open alerts and failing channels, as far
 /// as the user may see them.
 async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
-    const PROBLEM_CHARS_MAX: usize = 120;
-    const SUMMARY_CHARS_MAX: usize = 160;
-
     let mut items = Vec::new();
     let mut client = user.control_plane_client();
 
     if user.is_in_any_group(OPERATORS) {
-        // A node is behind for a moment after every change, so no epoch is required of it here.
-        let required_epoch = 0;
         let fleet = client.list_edges(v1::Empty {}).await?.into_inner();
-        for node in &fleet.edges {
-            let (tone, label, details) = node_health(node, required_epoch);
-            if tone == Tone::Good {
-                continue;
-            }
-            let text = html! {
-                (Untrusted(&node.id))
-                @if !details.is_empty() { ": " (Excerpt(&details, PROBLEM_CHARS_MAX)) }
-            };
-            items.push(Item { tone, label, text, url: "/system".to_owned() });
-        }
+        items.extend(unhealthy_node_items(&fleet));
     }
 
     if user.is_in_any_group(READERS) {
@@ -128,12 +115,8 @@ async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
         let mut monitoring = user.console.monitoring_client(user);
         let request = v1::ListAlertsRequest::default();
         let alerts = monitoring.list_alerts(request).await?.into_inner().alerts;
-        for alert in alerts.iter().filter(|alert| alert.severity != "low").take(ALERTS_MAX) {
-            let (tone, _) = crate::pages::alerts::describe_severity(&alert.severity);
-            let text = html! { (Excerpt(&alert.summary, SUMMARY_CHARS_MAX)) };
-            let url = format!("/alerts/{}", alert.number);
-            items.push(Item { tone, label: "Alert", text, url });
-        }
+        let important_alerts = alerts.iter().filter(|alert| alert.severity != "low");
+        items.extend(important_alerts.take(ALERTS_MAX).map(alert_item));
 
         // A channel has a problem if its latest delivery failed.
         let channels = client.list_channels(v1::Empty {}).await?.into_inner().channels;
@@ -147,6 +130,34 @@ async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
     }
 
     Ok(items)
+}
+
+/// Returns an item for each node of `fleet` that is not healthy.
+fn unhealthy_node_items(fleet: &v1::ListEdgesReply) -> Vec<Item> {
+    // A node is behind for a moment after every change, so no epoch is required of it here.
+    let required_epoch = 0;
+    let mut items = Vec::new();
+    for node in &fleet.edges {
+        let (tone, label, details) = node_health(node, required_epoch);
+        if tone == Tone::Good {
+            continue;
+        }
+        let text = html! {
+            (Untrusted(&node.id))
+            @if !details.is_empty() { ": " (Excerpt(&details, PROBLEM_CHARS_MAX)) }
+        };
+        items.push(Item { tone, label, text, url: "/system".to_owned() });
+    }
+    items
+}
+
+/// Returns the item that links to an open alert.
+fn alert_item(alert: &v1::Alert) -> Item {
+    const SUMMARY_CHARS_MAX: usize = 160;
+
+    let (tone, _) = crate::pages::alerts::describe_severity(&alert.severity);
+    let text = html! { (Excerpt(&alert.summary, SUMMARY_CHARS_MAX)) };
+    Item { tone, label: "Alert", text, url: format!("/alerts/{}", alert.number) }
 }
 
 /// Returns the dashboard's items about the audit log of the period in `filter`.

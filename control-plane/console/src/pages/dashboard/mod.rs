@@ -12,7 +12,7 @@ use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, LakeSession};
 use crate::pages::audit::filter::{AuditFilter, SENSITIVE_READ_CONDITION};
 use crate::pages::audit::{STATUSES, render_environment_filter};
-use crate::user::{CurrentUser, SignedInUser};
+use crate::user::{ControlPlaneClient, CurrentUser};
 use crate::view::chart::{self, ChartColumn};
 use crate::view::text::Untrusted;
 use crate::view::time::{self, DAY, HOUR, MINUTE, SECOND};
@@ -152,7 +152,7 @@ pub(crate) async fn show_dashboard(
     let attention = attention::render(&user, &mut lake, &filter).await?;
     let counts = StatementCounts::load(&mut lake, &filter, now).await?;
     let sensitive_data = render_sensitive_data(&mut lake, &filter).await?;
-    let completeness = render_completeness(&user, &mut lake, &filter).await?;
+    let completeness = render_completeness(user.control_plane_client(), &mut lake, &filter).await?;
     let approvals = render_approvals(&mut lake, &filter).await?;
 
     let panels = html! {
@@ -415,7 +415,7 @@ fn count_requests(counts: &[LakeRow], statuses: &str) -> u64 {
 
 /// Renders whether records of the period were lost, and how many records are signed.
 async fn render_completeness(
-    user: &SignedInUser,
+    mut client: ControlPlaneClient,
     lake: &mut LakeSession,
     filter: &AuditFilter,
 ) -> PageResult<Markup> {
@@ -434,22 +434,13 @@ async fn render_completeness(
     let signed_at = checkpoint.as_ref().and_then(|row| row.time("time"));
 
     // Completeness is unknown while a node is disconnected, or the lake rejects its records.
-    let reply = user.control_plane_client().list_edges(writ_proto::v1::Empty {}).await?;
+    let reply = client.list_edges(writ_proto::v1::Empty {}).await?;
     let nodes = reply.into_inner().edges;
     let silent_node_count =
         nodes.iter().filter(|node| !node.connected || !node.diverged.is_empty()).count();
 
-    let status = if gap_count > 0 {
-        badge(Tone::Bad, "Records were lost")
-    } else if silent_node_count > 0 {
-        let silent_nodes = pluralize(silent_node_count as u64, "node");
-        let label = format!("Unknown: {silent_nodes} not reporting");
-        html! { a href="/system" { (badge(Tone::Warning, &label)) } }
-    } else if checkpoint.is_none() {
-        badge(Tone::Neutral, "Nothing is signed yet")
-    } else {
-        badge(Tone::Good, "No gaps reported")
-    };
+    let has_checkpoint = checkpoint.is_some();
+    let status = render_completeness_status(gap_count, silent_node_count, has_checkpoint);
 
     let period = AuditFilter { from: filter.from.clone(), ..AuditFilter::default() };
     let url = period.url("/audit/completeness");
@@ -462,6 +453,25 @@ async fn render_completeness(
         p.hint { "Last checkpoint: " (time::render_optional_time(signed_at)) }
     };
     Ok(completeness_card(&content))
+}
+
+/// Renders the badge with the most serious doubt about the audit log's completeness, if any.
+fn render_completeness_status(
+    gap_count: u64,
+    silent_node_count: usize,
+    has_checkpoint: bool,
+) -> Markup {
+    if gap_count > 0 {
+        badge(Tone::Bad, "Records were lost")
+    } else if silent_node_count > 0 {
+        let silent_nodes = pluralize(silent_node_count as u64, "node");
+        let label = format!("Unknown: {silent_nodes} not reporting");
+        html! { a href="/system" { (badge(Tone::Warning, &label)) } }
+    } else if !has_checkpoint {
+        badge(Tone::Neutral, "Nothing is signed yet")
+    } else {
+        badge(Tone::Good, "No gaps reported")
+    }
 }
 
 fn completeness_card(content: &Markup) -> Markup {

@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
 use writ_engines::{ClientSettings, shell_word};
+use writ_model::engine::DatabaseEngine;
 use writ_proto::v1;
 
 use crate::database_ref::{DatabaseRef, engine_label, engine_of};
@@ -103,7 +104,7 @@ async fn render_page(
         token: token.as_ref().map_or(TOKEN_PLACEHOLDER, |issued| &issued.token),
         ca_file: CA_FILE,
     });
-    let engine = writ_engines::support_for(engine_of(database)?);
+    let engine = engine_of(database)?;
 
     let content = html! {
         header.heading {
@@ -115,16 +116,7 @@ async fn render_page(
         } @else if let Some(settings) = &settings {
             .columns.settings {
                 (render_settings(user, database, settings, &edges, token.as_ref()))
-                section.card {
-                    h2 { "Clients" }
-                    @for (index, example) in engine.client_examples(settings).iter().enumerate() {
-                        details.client name="client" open[index == 0] {
-                            summary { (example.client) }
-                            p.muted { (example.advice) }
-                            (copyable(example.client, &example.text))
-                        }
-                    }
-                }
+                (render_client_examples(engine, settings))
             }
         } @else {
             p.notice.warning { "No edge serves this database now. Ask an operator." }
@@ -132,6 +124,23 @@ async fn render_page(
         (render_mcp_configuration(mcp_url))
     };
     Ok(Page::new("Connect", content))
+}
+
+/// Renders the card that shows how to connect with each client. The first example is expanded.
+fn render_client_examples(engine: DatabaseEngine, settings: &ClientSettings<'_>) -> Markup {
+    let examples = writ_engines::support_for(engine).client_examples(settings);
+    html! {
+        section.card {
+            h2 { "Clients" }
+            @for (index, example) in examples.iter().enumerate() {
+                details.client name="client" open[index == 0] {
+                    summary { (example.client) }
+                    p.muted { (example.advice) }
+                    (copyable(example.client, &example.text))
+                }
+            }
+        }
+    }
 }
 
 /// Renders the `writ connect` command, for an environment in which the console issues no tokens.

@@ -15,7 +15,7 @@ use crate::database_ref::{DatabaseRef, engine_label};
 use crate::error::PageResult;
 use crate::login::redirect;
 use crate::pages::inbox::{can_vote_now, is_own_request};
-use crate::user::{ADMINS, CurrentUser, SignedInUser};
+use crate::user::{ADMINS, ControlPlaneClient, CurrentUser, SignedInUser};
 use crate::view::icons::{self, icon};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
 use crate::view::{self, Page, Tone, badge, detail_entry, live_region, pluralize, query_url, time};
@@ -34,10 +34,10 @@ pub(crate) struct HomeQuery {
 
 /// Returns what a principal may do. An empty `principal` is the user.
 pub(super) async fn describe_access(
-    user: &SignedInUser,
+    mut client: ControlPlaneClient,
     request: v1::DescribeAccessRequest,
 ) -> PageResult<v1::DescribeAccessReply> {
-    Ok(user.control_plane_client().describe_access(request).await?.into_inner())
+    Ok(client.describe_access(request).await?.into_inner())
 }
 
 /// Shows the start page: the user's databases, temporary access and agents.
@@ -46,7 +46,7 @@ pub(crate) async fn show_home(
     Query(HomeQuery { search, skip }): Query<HomeQuery>,
 ) -> PageResult<Response> {
     let request = v1::DescribeAccessRequest { search: search.clone(), skip, ..Default::default() };
-    let access = describe_access(&user, request).await?;
+    let access = describe_access(user.control_plane_client(), request).await?;
 
     // An auditor who has no database and can request no access starts at the dashboard.
     let has_no_database = access.database_count == 0 && search.is_empty();
@@ -56,7 +56,6 @@ pub(crate) async fn show_home(
 
     let request = v1::ListApprovalsRequest::default();
     let pending = user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
-    let awaiting_vote = pending.iter().filter(|approval| can_vote_now(approval)).count() as u64;
     let slack = slack::SlackLinkCalls(&user).load().await?;
     let page_links = render_page_links(&access, skip, |skip| {
         query_url("/", &[("search", &search), ("skip", skip)])
@@ -64,13 +63,7 @@ pub(crate) async fn show_home(
 
     // The script keeps this part of the page up to date.
     let live_content = html! {
-        @if awaiting_vote > 0 {
-            p.notice.warning {
-                a href="/inbox" { strong { (pluralize(awaiting_vote, "request")) } }
-                @if awaiting_vote == 1 { " waits" } @else { " wait" }
-                " for your decision."
-            }
-        }
+        (render_vote_reminder(&pending))
         @if access.databases.is_empty() { .card { (render_empty_state(&user, has_no_database)) } }
         .databases {
             @for database in &access.databases { (render_database(&user.csrf_field(), database)) }
@@ -82,11 +75,42 @@ pub(crate) async fn show_home(
         }
     };
 
+    let content = html! {
+        (render_toolbar(&access, &search))
+        (live_region("home", &live_content))
+    };
+
+    // The page updates itself while a request can be decided or temporary access can end.
+    let now = user.now();
+    let has_temporary_access =
+        user.principal.temporary.iter().any(|grant| now < grant.until_micros);
+    let may_change = !pending.is_empty() || has_temporary_access;
+    let refresh_seconds = may_change.then_some(REFRESH_SECONDS);
+    Ok(Page::new("Databases", content).with_refresh(refresh_seconds).into_response())
+}
+
+/// Renders a notice if any of the `pending` requests waits for the user's vote.
+fn render_vote_reminder(pending: &[v1::Approval]) -> Markup {
+    let awaiting_vote = pending.iter().filter(|approval| can_vote_now(approval)).count() as u64;
+    html! {
+        @if awaiting_vote > 0 {
+            p.notice.warning {
+                a href="/inbox" { strong { (pluralize(awaiting_vote, "request")) } }
+                @if awaiting_vote == 1 { " waits" } @else { " wait" }
+                " for your decision."
+            }
+        }
+    }
+}
+
+/// Renders the heading, the buttons that request access and, for a long list, the search field.
+fn render_toolbar(access: &v1::DescribeAccessReply, search: &str) -> Markup {
     let can_request_access = access.offers.iter().any(|offer| !offer.emergency);
     let can_break_glass = access.offers.iter().any(|offer| offer.emergency);
     let has_search_field = access.database_count >= SEARCH_DATABASES_MIN || !search.is_empty();
     let description = "The databases that you may use, and what you may do in each.";
-    let content = html! {
+
+    html! {
         .toolbar {
             (view::heading("Databases", description))
             .buttons {
@@ -98,20 +122,11 @@ pub(crate) async fn show_home(
         }
         @if has_search_field {
             form.filters role="search" {
-                (view::input("Name or environment", "search", "search", &search))
+                (view::input("Name or environment", "search", "search", search))
                 button { "Search" }
             }
         }
-        (live_region("home", &live_content))
-    };
-
-    // The page updates itself while a request can be decided or temporary access can end.
-    let now = user.now();
-    let has_temporary_access =
-        user.principal.temporary.iter().any(|grant| now < grant.until_micros);
-    let may_change = !pending.is_empty() || has_temporary_access;
-    let refresh_seconds = may_change.then_some(REFRESH_SECONDS);
-    Ok(Page::new("Databases", content).with_refresh(refresh_seconds).into_response())
+    }
 }
 
 /// Renders the links to the first and the next page of databases. `url` takes the number to skip.

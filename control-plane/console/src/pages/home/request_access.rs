@@ -64,7 +64,8 @@ async fn render_form(
     let status = error.as_ref().map(|error| error.status).unwrap_or_default();
 
     // Each offer is a group that the user may ask to join. Without one, there is no form.
-    let mut offers = super::describe_access(user, Default::default()).await?.offers;
+    let mut offers =
+        super::describe_access(user.control_plane_client(), Default::default()).await?.offers;
     offers.retain(|offer| offer.emergency == form.emergency);
     let Some(longest_ms) = offers.iter().map(|offer| offer.duration_max_ms).max() else {
         let content = html! {

@@ -248,21 +248,9 @@ async fn render_page(
     query: EditorQuery,
     run: Option<&Arc<QueryRun>>,
 ) -> PageResult {
-    // The page opens the database that the URL names, or else that of the session's latest run.
     let databases = queryable_databases(user).await?;
-    let wanted = match &query.database {
-        Some(database) => Some(database.clone()),
-        None => {
-            let runs = user.session.queries.lock().runs();
-            runs.first().map(|run| run.database.clone())
-        }
-    };
-    let chosen = databases.iter().find(|(entry, _)| Some(DatabaseRef::from(entry)) == wanted);
-
-    // Another database is never substituted for one that the URL names.
-    let is_named_in_url = query.database.is_some();
-    let fallback = if is_named_in_url { None } else { databases.first() };
-    let Some((entry, is_protected)) = chosen.or(fallback) else {
+    let Some((entry, is_protected)) = choose_database(&databases, &query, &user.session) else {
+        let is_named_in_url = query.database.is_some();
         return Ok(Page::new("Query", render_no_database(is_named_in_url)));
     };
 
@@ -291,20 +279,46 @@ async fn render_page(
                 @if let Ok(listing) = &tables {
                     (schema::render_templates(user, &database, &listing.templates))
                 }
-                section.card.schema {
-                    h2 { "Tables" }
-                    form #table-search action="/query" role="search" {
-                        input type="hidden" name="database" value=(database);
-                        input type="search" name="search" value=(query.search)
-                            aria-label="Find a table or a column"
-                            placeholder="Find a table or a column";
-                    }
-                    (table_list)
-                }
+                (render_schema_browser(&database, &query.search, &table_list))
             }
         }
     };
     Ok(Page::new("Query", content))
+}
+
+/// Returns the database that the page opens: the one that the URL names, or else that of the
+/// session's latest run, or else the first.
+fn choose_database<'a>(
+    databases: &'a [(v1::Database, bool)],
+    query: &EditorQuery,
+    session: &BrowserSession,
+) -> Option<&'a (v1::Database, bool)> {
+    let find = |wanted: &DatabaseRef| {
+        databases.iter().find(|(entry, _)| DatabaseRef::from(entry) == *wanted)
+    };
+
+    // Another database is never substituted for one that the URL names.
+    if let Some(named) = &query.database {
+        return find(named);
+    }
+    let runs = session.queries.lock().runs();
+    runs.first().and_then(|run| find(&run.database)).or(databases.first())
+}
+
+/// Renders the card with the search field for tables, and `table_list` below it.
+fn render_schema_browser(database: &DatabaseRef, search: &str, table_list: &Markup) -> Markup {
+    html! {
+        section.card.schema {
+            h2 { "Tables" }
+            form #table-search action="/query" role="search" {
+                input type="hidden" name="database" value=(database);
+                input type="search" name="search" value=(search)
+                    aria-label="Find a table or a column"
+                    placeholder="Find a table or a column";
+            }
+            (table_list)
+        }
+    }
 }
 
 /// Explains that the user cannot query the database that the URL names, or any database.

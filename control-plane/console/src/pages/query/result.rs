@@ -209,10 +209,7 @@ fn render_success(
     micros: i64,
 ) -> Markup {
     let data = run.data_for(user);
-    let has_columns = !result.columns.is_empty();
     let was_held = state.request.is_some();
-    let masked_columns =
-        result.masked_columns.iter().map(|name| name.strip_prefix("public.").unwrap_or(name));
 
     html! {
         .result-head {
@@ -235,6 +232,26 @@ fn render_success(
             }
         }
 
+        (render_result_notes(result))
+        (render_data(data.as_ref(), &result.columns, state))
+        @if result.has_more_rows {
+            p.hint {
+                "The statement has more rows than these "
+                (format_thousands(state.row_count as u64)) "."
+                @if is_read(result) { " Add a condition, or export them." }
+            }
+        }
+    }
+}
+
+/// Renders the notes above a result's rows: a reminder about sessions, the masked columns, and the
+/// database's notices.
+fn render_result_notes(result: &v1::QueryResult) -> Markup {
+    let has_columns = !result.columns.is_empty();
+    let masked_columns =
+        result.masked_columns.iter().map(|name| name.strip_prefix("public.").unwrap_or(name));
+
+    html! {
         // A command such as SET or LOCK has no effect once its session has ended.
         @if !has_columns && !is_lasting_change(result) {
             p.muted {
@@ -246,15 +263,6 @@ fn render_success(
             p.masked-columns { (badge(Tone::Info, "Masked")) " " (view::chips(masked_columns)) }
         }
         @for notice in &result.notices { p.notice.info { (Message(notice)) } }
-
-        (render_data(data.as_ref(), &result.columns, state))
-        @if result.has_more_rows {
-            p.hint {
-                "The statement has more rows than these "
-                (format_thousands(state.row_count as u64)) "."
-                @if is_read(result) { " Add a condition, or export them." }
-            }
-        }
     }
 }
 

@@ -21,11 +21,7 @@ pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalReque
     let measured_sections = sections.iter().filter(|(title, _)| MEASURED_SECTIONS.contains(title));
     let reason_label =
         if request.has_statement() { "Why it is held" } else { "Requester's reason" };
-    // An agent's delegation acts for a person. A delegation that acts for nobody is a deployment.
-    let is_from_deployment = request.on_behalf_of.is_empty() && !request.delegation.is_empty();
-    let comments = writ_model::approval::leading_comments(&request.statement_text);
 
-    // `text_detail_entry` renders nothing if its text is empty.
     html! {
         dl.facts {
             @for (title, lines) in measured_sections {
@@ -42,32 +38,47 @@ pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalReque
                 (detail_entry("Access ends", &time::render_time(approval.access_ends_at_micros)))
             }
 
-            // These entries give the purpose that the requester has stated.
-            @if is_from_deployment {
-                (detail_entry("Deployment", &html! {
-                    a href={ "/approvals/" (request.delegation) } { (Untrusted(&request.purpose)) }
-                }))
-            } @else {
-                (text_detail_entry("Agent's purpose", &request.purpose))
-            }
-            (text_detail_entry("Ticket", &request.ticket))
-            @if let Some(comment) = comments.first() {
-                @let quotation = html! { q { (Excerpt(comment, COMMENT_CHARS_MAX)) } };
-                (detail_entry("Requester's comment", &quotation))
-            }
+            (render_stated_purpose(request))
+            (render_risks(approval, request))
+        }
+    }
+}
 
-            // These entries point out risks.
-            @if approval.sessions_waiting > 1 {
-                @let warning = format!(
-                    "{} sessions are waiting. Each would run the statement once.",
-                    approval.sessions_waiting
-                );
-                (text_detail_entry("Sessions", &warning))
-            }
-            (text_detail_entry("Requester's credentials", &approval.credential_holders.join("; ")))
-            @if request.has_statement() {
-                (detail_entry("Sensitive columns", &render_sensitive_columns(request)))
-            }
+/// Renders the entries with the purpose that the requester has stated. Empty ones are omitted.
+fn render_stated_purpose(request: &v1::ApprovalRequest) -> Markup {
+    // An agent's delegation acts for a person. A delegation that acts for nobody is a deployment.
+    let is_from_deployment = request.on_behalf_of.is_empty() && !request.delegation.is_empty();
+    let comments = writ_model::approval::leading_comments(&request.statement_text);
+
+    html! {
+        @if is_from_deployment {
+            (detail_entry("Deployment", &html! {
+                a href={ "/approvals/" (request.delegation) } { (Untrusted(&request.purpose)) }
+            }))
+        } @else {
+            (text_detail_entry("Agent's purpose", &request.purpose))
+        }
+        (text_detail_entry("Ticket", &request.ticket))
+        @if let Some(comment) = comments.first() {
+            @let quotation = html! { q { (Excerpt(comment, COMMENT_CHARS_MAX)) } };
+            (detail_entry("Requester's comment", &quotation))
+        }
+    }
+}
+
+/// Renders the entries that point out the risks of a request. Empty ones are omitted.
+fn render_risks(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Markup {
+    html! {
+        @if approval.sessions_waiting > 1 {
+            @let warning = format!(
+                "{} sessions are waiting. Each would run the statement once.",
+                approval.sessions_waiting
+            );
+            (text_detail_entry("Sessions", &warning))
+        }
+        (text_detail_entry("Requester's credentials", &approval.credential_holders.join("; ")))
+        @if request.has_statement() {
+            (detail_entry("Sensitive columns", &render_sensitive_columns(request)))
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::error::{PageError, PageResult};
 use crate::lake::LakeRow;
 use crate::login::{self, StepUpAction};
 use crate::pages::inbox::{self, InboxQuery, InboxView, can_vote_now};
-use crate::user::{CurrentUser, SignedInUser};
+use crate::user::{ControlPlaneClient, CurrentUser, SignedInUser};
 use crate::view::text::{Message, Untrusted, sql_block};
 use crate::view::{Page, live_region, pluralize, time};
 
@@ -49,11 +49,8 @@ pub(crate) struct VoteForm {
     sessions: u32,
 }
 
-async fn load_approval(user: &SignedInUser, id: &str) -> PageResult<v1::Approval> {
-    let reply = user
-        .control_plane_client()
-        .show_approval(v1::ShowApprovalRequest { id: id.to_owned() })
-        .await;
+async fn load_approval(mut client: ControlPlaneClient, id: &str) -> PageResult<v1::Approval> {
+    let reply = client.show_approval(v1::ShowApprovalRequest { id: id.to_owned() }).await;
     reply.map(tonic::Response::into_inner).map_err(|status| match status.code() {
         tonic::Code::NotFound | tonic::Code::InvalidArgument => PageError::not_found(
             "This request does not exist, is too old for the inbox, or is not yours to see. Its requester, its approvers and auditors can open it.",
@@ -78,29 +75,15 @@ pub(crate) async fn submit_vote(
     Query(query): Query<InboxQuery>,
     Form(form): Form<VoteForm>,
 ) -> PageResult<Response> {
-    let approval = load_approval(&user, &id).await?;
-    let id = approval.id.clone();
-    let is_denial = matches!(form.vote, VoteChoice::Deny);
-    let reason = form.reason.trim().to_owned();
-    let lacks_reason = reason.is_empty();
-
-    let command = match form.vote {
-        VoteChoice::Confirm => Command::ConfirmApproval(v1::ConfirmApproval { id: id.clone() }),
-        VoteChoice::Approve | VoteChoice::Deny => Command::VoteApproval(v1::VoteApproval {
-            id: id.clone(),
-            approve: !is_denial,
-            reason,
-            sessions: form.sessions,
-        }),
-    };
+    let approval = load_approval(user.control_plane_client(), &id).await?;
+    let command = vote_command(&approval.id, &form);
 
     // A denial needs a reason. Any other vote may need a fresh login, and is submitted after that.
-    let needs_login =
-        can_vote_now(&approval) && approval.request.as_ref().is_some_and(|request| request.step_up);
-    let outcome = if is_denial && lacks_reason {
+    let is_denial = matches!(form.vote, VoteChoice::Deny);
+    let outcome = if is_denial && form.reason.trim().is_empty() {
         Err(PageError::invalid("Give a reason for the denial. The requester will see it."))
-    } else if !is_denial && needs_login {
-        let action = StepUpAction::Vote(id.clone(), Box::new(command));
+    } else if !is_denial && needs_fresh_login(&approval) {
+        let action = StepUpAction::Vote(approval.id.clone(), Box::new(command));
         login::start_step_up_login(&user, action).await
     } else {
         let view = query.view.unwrap_or(InboxView::Waiting);
@@ -114,10 +97,29 @@ pub(crate) async fn submit_vote(
         // The vote may have been counted, so the page must not say otherwise.
         Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => Err(error),
         Err(error) => {
-            let page = render_page(&user, &id, &query, Some(error)).await?;
+            let page = render_page(&user, &approval.id, &query, Some(error)).await?;
             Ok(page.into_response())
         }
     }
+}
+
+/// Returns the command that casts the vote in `form` on the request `id`.
+fn vote_command(id: &str, form: &VoteForm) -> Command {
+    let id = id.to_owned();
+    match form.vote {
+        VoteChoice::Confirm => Command::ConfirmApproval(v1::ConfirmApproval { id }),
+        VoteChoice::Approve | VoteChoice::Deny => Command::VoteApproval(v1::VoteApproval {
+            id,
+            approve: matches!(form.vote, VoteChoice::Approve),
+            reason: form.reason.trim().to_owned(),
+            sessions: form.sessions,
+        }),
+    }
+}
+
+/// Returns true if the user can vote on `approval`, and must log in again to approve it.
+fn needs_fresh_login(approval: &v1::Approval) -> bool {
+    can_vote_now(approval) && approval.request.as_ref().is_some_and(|request| request.step_up)
 }
 
 #[derive(Default, Deserialize)]
@@ -146,7 +148,7 @@ async fn render_page(
     query: &InboxQuery,
     refusal: Option<PageError>,
 ) -> PageResult {
-    let approval = load_approval(user, id).await?;
+    let approval = load_approval(user.control_plane_client(), id).await?;
     let request = approval.request.clone().unwrap_or_default();
     let view = query.view.unwrap_or_else(|| InboxView::for_approval(&approval, user));
 
@@ -157,14 +159,13 @@ async fn render_page(
     } else {
         Some(Ok(Vec::new()))
     };
-    let is_recent = user.now() - outcome::decided_at(&approval) < OUTCOME_POLL_WINDOW;
+    let is_recently_decided = user.now() - outcome::decided_at(&approval) < OUTCOME_POLL_WINDOW;
     let table_users = impact::render_recent_table_users(user, &approval).await;
     let script_start = crate::pages::query::render_script_start(user, &approval).await;
 
     // The page updates itself for as long as further results can be expected.
     let awaits_lake = statements.is_none() || table_users.is_none();
-    let is_outcome_known = matches!(&statements, Some(Ok(rows)) if all_have_ended(rows, &approval));
-    let awaits_outcome = is_recent && !is_outcome_known;
+    let awaits_outcome = is_recently_decided && !is_outcome_known(&approval, statements.as_ref());
     let may_change = is_deployment_active(&approval, user.now()) || awaits_lake || awaits_outcome;
     let refresh_seconds = may_change.then_some(REFRESH_SECONDS);
 
@@ -173,43 +174,78 @@ async fn render_page(
         if is_deployed { (Some(Ok(Vec::new())), statements) } else { (statements, None) };
     let report = deployment::render_report_and_statements(user, &approval, deployed_statements);
 
-    let can_vote = can_vote_now(&approval);
     let head = html! {
         (render_head(&approval, user.now()))
-        @if !can_vote { (outcome::render_outcome(user, &approval, outcome_statements, &script_start)) }
+        @if !can_vote_now(&approval) {
+            (outcome::render_outcome(user, &approval, outcome_statements, &script_start))
+        }
     };
-    let details = html! {
+    let vote_url = query.url(&format!("/approvals/{}", approval.id), view);
+    let card = html! {
         article.card.request aria-labelledby="summary" {
             a.to-list href=(query.url("/inbox", view)) { "← Inbox" }
-            @if let Some(error) = &refusal {
-                p.notice.bad role="alert" {
-                    strong { "Your vote was not counted. " } (Message(&error.message))
-                }
-            }
+            @if let Some(error) = &refusal { (render_vote_refusal(error)) }
             (live_region("request-head", &head))
-            (render_subject(&approval.id, &request))
-            (live_region("effect", &details::render_effect(&approval, &request)))
-            (live_region("impact", &impact::render_report(&request, table_users.as_ref())))
-            (live_region("details", &details::render_request_details(&approval, &request)))
+            (render_subject_and_facts(&approval, &request, table_users.as_ref()))
             (live_region("report", &report))
-
-            // A live update must not change what the button approves, so the form has one version.
-            @if can_vote {
-                @let url = query.url(&format!("/approvals/{}", approval.id), view);
-                div.live #decision data-version="form" {
-                    (vote_form(&user.csrf_field(), &approval, &request, &url))
-                }
-            } @else {
-                (live_region("decision", &html! {}))
-            }
+            (render_decision(&user.csrf_field(), &approval, &request, &vote_url))
         }
     };
 
-    let approvals = inbox::load_approvals(user).await?;
-    let page =
-        inbox::render_page(user, &approvals, query, view, Some((&approval.id, &details))).await;
+    let approvals = inbox::load_approvals(user.control_plane_client()).await?;
+    let page = inbox::render_page(user, &approvals, query, view, Some((&approval.id, &card))).await;
     let status = refusal.map_or(StatusCode::OK, |error| error.status);
     Ok(Page { status, title: "Approval request".to_owned(), ..page }.with_refresh(refresh_seconds))
+}
+
+/// Returns true if the lake shows the end of all statements that are expected under `approval`.
+fn is_outcome_known(
+    approval: &v1::Approval,
+    statements: Option<&PageResult<Vec<LakeRow>>>,
+) -> bool {
+    matches!(statements, Some(Ok(rows)) if all_have_ended(rows, approval))
+}
+
+/// Renders the notice that explains why the user's vote was refused.
+fn render_vote_refusal(error: &PageError) -> Markup {
+    html! {
+        p.notice.bad role="alert" {
+            strong { "Your vote was not counted. " } (Message(&error.message))
+        }
+    }
+}
+
+/// Renders what is requested, followed by its effect, its impact and its details.
+fn render_subject_and_facts(
+    approval: &v1::Approval,
+    request: &v1::ApprovalRequest,
+    table_users: Option<&Markup>,
+) -> Markup {
+    html! {
+        (render_subject(&approval.id, request))
+        (live_region("effect", &details::render_effect(approval, request)))
+        (live_region("impact", &impact::render_report(request, table_users)))
+        (live_region("details", &details::render_request_details(approval, request)))
+    }
+}
+
+/// Renders the region with the vote form, which is empty unless the user can vote now.
+fn render_decision(
+    csrf_field: &Markup,
+    approval: &v1::Approval,
+    request: &v1::ApprovalRequest,
+    vote_url: &str,
+) -> Markup {
+    if !can_vote_now(approval) {
+        return live_region("decision", &html! {});
+    }
+
+    // A live update must not change what the button approves, so the form has one version.
+    html! {
+        div.live #decision data-version="form" {
+            (vote_form(csrf_field, approval, request, vote_url))
+        }
+    }
 }
 
 /// Returns true if `rows` has the statement of each session that used `approval`, and all of those
@@ -272,7 +308,6 @@ fn vote_form(
     let (vote, label) =
         if is_confirmation { ("confirm", "Confirm: ") } else { ("approve", "Approve: ") };
     let is_dangerous = !approval.danger.is_empty();
-    let has_row_limit = request.impact().is_some_and(|impact| impact.has_row_limit());
 
     html! {
         .decision {
@@ -289,22 +324,37 @@ fn vote_form(
                 }
             }
 
-            details {
-                summary.button { "Deny…" }
-                form method="post" action=(url) {
-                    (csrf_field)
-                    input type="hidden" name="vote" value="deny";
-                    .field {
-                        label for="reason" { "Reason, shown to the requester" }
-                        input #reason name="reason" required maxlength="1000";
-                    }
-                    button { "Deny the request" }
-                }
-            }
+            (render_denial_form(csrf_field, url))
         }
 
+        (render_vote_hint(approval, request))
+    }
+}
+
+/// Renders the collapsed form that denies a request with a reason. It posts to `url`.
+fn render_denial_form(csrf_field: &Markup, url: &str) -> Markup {
+    html! {
+        details {
+            summary.button { "Deny…" }
+            form method="post" action=(url) {
+                (csrf_field)
+                input type="hidden" name="vote" value="deny";
+                .field {
+                    label for="reason" { "Reason, shown to the requester" }
+                    input #reason name="reason" required maxlength="1000";
+                }
+                button { "Deny the request" }
+            }
+        }
+    }
+}
+
+/// Tells the voter what follows a confirmation or an approval.
+fn render_vote_hint(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Markup {
+    let has_row_limit = request.impact().is_some_and(|impact| impact.has_row_limit());
+    html! {
         p.hint {
-            @if is_confirmation {
+            @if approval.awaits_confirmation() {
                 "Data that your agent has read may have misled it, so read the statement itself. "
                 @if request.quorum == 0 { "It runs as soon as you confirm it." }
                 @else { "The approvers are asked after you confirm it." }

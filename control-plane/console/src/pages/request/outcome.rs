@@ -65,9 +65,7 @@ fn status_summary<'a>(
     user: &SignedInUser,
     approval: &'a v1::Approval,
 ) -> (Tone, &'static str, &'a str) {
-    let has_voted = approval.votes.iter().any(|vote| vote.approver == user.principal.id);
     let is_own = is_own_request(approval, user);
-    let is_for_access = approval.requested_access().is_some();
 
     // Configuration changes, deployments and scripts have their own texts for some states.
     if approval.config_change().is_some()
@@ -82,16 +80,11 @@ fn status_summary<'a>(
         return summary;
     }
 
+    let is_for_access = approval.requested_access().is_some();
     match approval.status() {
+        ApprovalStatus::Pending => pending_status_summary(approval, &user.principal.id, is_own),
+
         // These states belong to requests for temporary access.
-        ApprovalStatus::Pending if approval.awaits_review() && !has_voted => (
-            Tone::Warning,
-            "Waiting for review.",
-            "Another person must review this emergency access.",
-        ),
-        ApprovalStatus::Pending if is_for_access && is_own => {
-            (Tone::Warning, "Waiting for approval.", "The access starts once it is approved.")
-        }
         ApprovalStatus::Used if approval.access_ends_at_micros != 0 => {
             (Tone::Good, "Approved.", "The access is active.")
         }
@@ -99,29 +92,6 @@ fn status_summary<'a>(
         ApprovalStatus::Denied if is_for_access => {
             (Tone::Bad, "Denied.", "The requester does not have the access.")
         }
-
-        // For any other pending request, the text says why the user has nothing to decide.
-        ApprovalStatus::Pending if approval.awaits_confirmation() => {
-            (Tone::Warning, "Waiting for confirmation.", approval.cannot_vote_reason.as_str())
-        }
-        ApprovalStatus::Pending if !approval.confirmer.is_empty() && is_own => (
-            Tone::Warning,
-            "Your confirmation is recorded.",
-            "The statement runs once it is approved.",
-        ),
-        ApprovalStatus::Pending if is_own => (
-            Tone::Warning,
-            "Waiting for approval.",
-            "You cannot approve your own request. To withdraw it, cancel the statement in your client.",
-        ),
-        ApprovalStatus::Pending if has_voted => {
-            (Tone::Warning, "Your approval is recorded.", "The request needs another approver.")
-        }
-        ApprovalStatus::Pending => (
-            Tone::Neutral,
-            "You cannot vote on this request.",
-            approval.cannot_vote_reason.as_str(),
-        ),
 
         // The request has been decided, or has ended without a decision.
         ApprovalStatus::Granted => (Tone::Good, "Approved.", "The statement can now run."),
@@ -135,6 +105,37 @@ fn status_summary<'a>(
             (Tone::Neutral, "Cancelled.", approval.ended_reason.as_str())
         }
     }
+}
+
+/// Returns the summary of a pending request, which says why the user `viewer_id` has nothing to
+/// decide. `is_own` is true if the request is that user's own.
+fn pending_status_summary<'a>(
+    approval: &'a v1::Approval,
+    viewer_id: &str,
+    is_own: bool,
+) -> (Tone, &'static str, &'a str) {
+    let has_voted = approval.votes.iter().any(|vote| vote.approver == viewer_id);
+    let cannot_vote_reason = approval.cannot_vote_reason.as_str();
+
+    let (title, explanation) = if approval.awaits_review() && !has_voted {
+        ("Waiting for review.", "Another person must review this emergency access.")
+    } else if is_own && approval.requested_access().is_some() {
+        ("Waiting for approval.", "The access starts once it is approved.")
+    } else if approval.awaits_confirmation() {
+        ("Waiting for confirmation.", cannot_vote_reason)
+    } else if is_own && !approval.confirmer.is_empty() {
+        ("Your confirmation is recorded.", "The statement runs once it is approved.")
+    } else if is_own {
+        (
+            "Waiting for approval.",
+            "You cannot approve your own request. To withdraw it, cancel the statement in your client.",
+        )
+    } else if has_voted {
+        ("Your approval is recorded.", "The request needs another approver.")
+    } else {
+        return (Tone::Neutral, "You cannot vote on this request.", cannot_vote_reason);
+    };
+    (Tone::Warning, title, explanation)
 }
 
 /// Like [`status_summary`], for the states in which a script differs from a statement.

@@ -148,14 +148,8 @@ pub(super) fn decide_request(
     let request = build_access_request(state, id, user_id, permitted)?;
     let request = accept_request(request)?;
     check_policy_and_groups_unchanged(state, &request)?;
+    check_reason_and_duration(&request.reason, access.duration)?;
 
-    let has_reason = !request.reason.trim().is_empty();
-    let has_valid_duration = (DurationMs(1)..=DURATION_MAX).contains(&access.duration);
-    if !has_reason || !has_valid_duration {
-        return Err(Refusal::Invalid(
-            "a request for access needs a reason and a duration".to_owned(),
-        ));
-    }
     if user.principal.groups.contains(&access.group) || state.approvals.contains_key(id) {
         return Err(Refusal::Conflict(format!(
             "{user_id} is already a member of {}",
@@ -165,15 +159,15 @@ pub(super) fn decide_request(
 
     // The limits on pending requests do not apply to an emergency, so that nobody can block one.
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
-    if access.emergency {
+    let (timeout, access_started) = if access.emergency {
         check_unreviewed_emergencies(state, user_id)?;
+        (EMERGENCY_REVIEW_TIMEOUT, grant_event(id, &request, at))
     } else {
         check_group_not_requested(state, &request, access)?;
         check_pending_limits(state, &edge, &request.environment, &user)?;
-    }
+        (request.expires, None)
+    };
 
-    let access_started = if access.emergency { grant_event(id, &request, at) } else { None };
-    let timeout = if access.emergency { EMERGENCY_REVIEW_TIMEOUT } else { request.expires };
     let mut events = vec![Event::ApprovalRequested {
         id: id.clone(),
         edge,
@@ -183,6 +177,18 @@ pub(super) fn decide_request(
     }];
     events.extend(access_started);
     Ok(events)
+}
+
+/// Checks that a request for access states a reason and has an acceptable duration.
+fn check_reason_and_duration(reason: &str, duration: DurationMs) -> Result<(), Refusal> {
+    let has_reason = !reason.trim().is_empty();
+    let has_valid_duration = (DurationMs(1)..=DURATION_MAX).contains(&duration);
+    if !has_reason || !has_valid_duration {
+        return Err(Refusal::Invalid(
+            "a request for access needs a reason and a duration".to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 /// Fails if the user has reached the limit of emergencies that nobody has reviewed.

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::approval::deployment::{DeploymentReport, DeploymentTerms, REPORT_COPIES_MAX};
+use writ_model::approval::deployment::{
+    DeploymentReport, DeploymentTerms, REPORT_COPIES_MAX, RequestedDeployment,
+};
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text::is_text_trust_tag;
 use writ_model::{
-    ApprovalId, ColumnRef, DatabaseKey, Delegation, DelegationAmounts, PrincipalKind, Tag,
-    Timestamp,
+    ApprovalId, ColumnRef, DatabaseKey, Delegation, DelegationAmounts, PrincipalId, PrincipalKind,
+    Tag, Timestamp,
 };
 
 use super::access::{
@@ -145,7 +147,8 @@ fn decide_request(
 }
 
 /// Starts an approved deployment, and issues the token with which its command connects. Returns no
-/// events if it cannot start now. The deployment ends with the single sign-on login `login`.
+/// events if it cannot start now, and cancels it if its approval is outdated. The deployment ends
+/// with the single sign-on login `login`.
 fn decide_start(
     state: &ControlState,
     at: Timestamp,
@@ -165,7 +168,6 @@ fn decide_start(
         return Ok(Vec::new());
     };
 
-    // The approval is void if its basis has changed since the request.
     let approvers = state.valid_approvers(approval, at);
     let is_outdated = check_policy_and_groups_unchanged(state, request).is_err()
         || state.first_incomplete_step(request, &approvers).is_some();
@@ -176,39 +178,10 @@ fn decide_start(
         return Ok(vec![Event::ApprovalCancelled { id: id.clone(), reason }]);
     }
 
-    // The command runs under a delegation, whose token expires with the deployment.
-    let ApprovalRequest { principal, environment, database, reason, .. } = request;
     let until = at.plus(deployment.duration);
-    let terms = Delegation {
-        id: parse_name(id.as_str())?,
-        person: state.resolve_actor_chain(principal)?.principal.id,
-        purpose: reason.clone(),
-        budget: DelegationAmounts::default(),
-        expires_at: until,
-        deployment: Some(Box::new(DeploymentTerms {
-            database: database.clone(),
-            allowance: deployment.allowance.clone(),
-            approvers: request.approvers.clone(),
-            quorum: request.quorum,
-        })),
-    };
-
-    let token = IssuedToken {
-        id: id.to_string(),
-        principal: principal.clone(),
-        audience: format!("edge/{environment}"),
-        expires_at: until,
-        delegation: Some(Box::new(IssuedDelegation { terms, login })),
-    };
-
-    // The summary omits the command. It may contain SQL, which an evidence pack leaves out by
-    // default.
-    let approver_names: Vec<String> = approvers.iter().map(ToString::to_string).collect();
-    let commit = &deployment.commit;
-    let summary = format!(
-        "{environment}/{database}, approved by {}; the requester states reason {reason:?} and commit {commit:?}",
-        approver_names.join(", ")
-    );
+    let terms = build_delegation(state, approval, deployment, until)?;
+    let token = build_token(approval, IssuedDelegation { terms, login });
+    let summary = summarize_start(request, deployment, &approvers);
 
     Ok(vec![
         Event::ApprovalUsed {
@@ -219,6 +192,56 @@ fn decide_start(
         Event::DeploymentStarted { id: id.clone(), until, summary },
         Event::TokenIssued { token },
     ])
+}
+
+/// Returns the delegation under which a deployment's command runs, up to the time `until`.
+fn build_delegation(
+    state: &ControlState,
+    Approval { id, request, .. }: &Approval,
+    deployment: &RequestedDeployment,
+    until: Timestamp,
+) -> Result<Delegation, Refusal> {
+    Ok(Delegation {
+        id: parse_name(id.as_str())?,
+        person: state.resolve_actor_chain(&request.principal)?.principal.id,
+        purpose: request.reason.clone(),
+        budget: DelegationAmounts::default(),
+        expires_at: until,
+        deployment: Some(Box::new(DeploymentTerms {
+            database: request.database.clone(),
+            allowance: deployment.allowance.clone(),
+            approvers: request.approvers.clone(),
+            quorum: request.quorum,
+        })),
+    })
+}
+
+/// Returns the token for a deployment's command. It expires together with `delegation`.
+fn build_token(approval: &Approval, delegation: IssuedDelegation) -> IssuedToken {
+    let ApprovalRequest { principal, environment, .. } = &approval.request;
+    IssuedToken {
+        id: approval.id.to_string(),
+        principal: principal.clone(),
+        audience: format!("edge/{environment}"),
+        expires_at: delegation.terms.expires_at,
+        delegation: Some(Box::new(delegation)),
+    }
+}
+
+/// Describes a starting deployment for the log. The description omits the command, because that may
+/// contain SQL, which an evidence pack leaves out by default.
+fn summarize_start(
+    request: &ApprovalRequest,
+    deployment: &RequestedDeployment,
+    approvers: &[&PrincipalId],
+) -> String {
+    let ApprovalRequest { environment, database, reason, .. } = request;
+    let approver_names: Vec<String> = approvers.iter().map(ToString::to_string).collect();
+    let commit = &deployment.commit;
+    format!(
+        "{environment}/{database}, approved by {}; the requester states reason {reason:?} and commit {commit:?}",
+        approver_names.join(", ")
+    )
 }
 
 /// Returns the events that end a running deployment and its sessions.

@@ -162,44 +162,16 @@ fn request_approval(
 ) -> Result<Vec<Event>, Refusal> {
     let (edge, _) = require_environment_edge(state, actor, request)?;
     let request = accept_request(request.clone())?;
-
-    // An edge may send a request again under the same key, but only for the same statement.
-    let session = WaitingSession::from_request(edge, &request);
-    if let Some((earlier, waiter)) = state.find_waiter(edge, &request.idempotency_key, None) {
-        let is_same_claim =
-            waiter.session.is_claim && waiter.session.binding_digest == request.binding_digest;
-        if is_same_claim || join::is_same_request(&earlier.request, &waiter.session, &request) {
-            return Ok(Vec::new());
-        }
-        return Err(Refusal::Conflict(format!(
-            "approval {} was requested under this key for another statement",
-            earlier.id
-        )));
+    if is_resent_request(state, edge, &request)? {
+        return Ok(Vec::new());
     }
 
-    // If the database is not in the request's environment, the refusal says where it is.
-    if state.database_in_environment(&request.environment, &request.database).is_none() {
-        let (_, database) = state.find_database(&request.database)?;
-        return Err(Refusal::Conflict(format!(
-            "database {} is in environment {}",
-            database.name, database.environment
-        )));
-    }
-
+    check_database_in_environment(state, &request)?;
     let requester = state.resolve_requester(&request, at)?;
     confirmation::check_has_human_confirmer(&request, &requester)?;
 
-    // No new request is needed if the statement is already approved, if the session can join a
-    // pending request, or if an open request asks for the same thing.
-    if let Some(claim) = later_runs::claim_approved_retry(state, at, edge, &request) {
-        return Ok(vec![claim]);
-    }
-    if let Some(joinable) = join::find_joinable_request(state, at, &session, &request) {
-        let id = joinable.id.clone();
-        return Ok(vec![Event::ApprovalJoined { id, session: Box::new(session) }]);
-    }
-    if state.find_duplicate_request(at, &request).is_some() {
-        return Ok(Vec::new());
+    if let Some(events) = reuse_existing_approval(state, at, edge, &request) {
+        return Ok(events);
     }
 
     check_pending_limits(state, edge, &request.environment, &requester)?;
@@ -224,6 +196,68 @@ fn request_approval(
         excluded_voters: involved.into_iter().collect(),
         expires_at: at.plus(timeout),
     }])
+}
+
+/// Returns true if `edge` has already sent `request` under the same idempotency key. Fails if it
+/// has used the key for another statement.
+fn is_resent_request(
+    state: &ControlState,
+    edge: &EdgeId,
+    request: &ApprovalRequest,
+) -> Result<bool, Refusal> {
+    let Some((earlier, waiter)) = state.find_waiter(edge, &request.idempotency_key, None) else {
+        return Ok(false);
+    };
+
+    let is_same_claim =
+        waiter.session.is_claim && waiter.session.binding_digest == request.binding_digest;
+    if is_same_claim || join::is_same_request(&earlier.request, &waiter.session, request) {
+        return Ok(true);
+    }
+    Err(Refusal::Conflict(format!(
+        "approval {} was requested under this key for another statement",
+        earlier.id
+    )))
+}
+
+/// Checks that the request's database is in its environment. The refusal says where it is instead.
+fn check_database_in_environment(
+    state: &ControlState,
+    request: &ApprovalRequest,
+) -> Result<(), Refusal> {
+    if state.database_in_environment(&request.environment, &request.database).is_some() {
+        return Ok(());
+    }
+    let (_, database) = state.find_database(&request.database)?;
+    Err(Refusal::Conflict(format!(
+        "database {} is in environment {}",
+        database.name, database.environment
+    )))
+}
+
+/// Returns the events that serve `request` with an existing approval, or `None` if it needs a new
+/// one. The statement may already be approved, its session may join a pending request, or an open
+/// request may ask for the same thing.
+fn reuse_existing_approval(
+    state: &ControlState,
+    at: Timestamp,
+    edge: &EdgeId,
+    request: &ApprovalRequest,
+) -> Option<Vec<Event>> {
+    if let Some(claim) = later_runs::claim_approved_retry(state, at, edge, request) {
+        return Some(vec![claim]);
+    }
+
+    let session = WaitingSession::from_request(edge, request);
+    if let Some(joinable) = join::find_joinable_request(state, at, &session, request) {
+        let id = joinable.id.clone();
+        return Some(vec![Event::ApprovalJoined { id, session: Box::new(session) }]);
+    }
+
+    if state.find_duplicate_request(at, request).is_some() {
+        return Some(Vec::new());
+    }
+    None
 }
 
 /// The arguments of a command that uses a grant.
@@ -338,30 +372,13 @@ fn revoke(
 ) -> Result<Vec<Event>, Refusal> {
     check_length("the reason", reason)?;
     let approval = find_approval(state, id)?;
-
-    // The request's approvers and administrators may revoke it. So may DBAs, unless it is for a
-    // configuration change.
-    let is_config_change = approval.request.config().is_some();
-    let mut groups = approval.request.approver_groups();
-    groups.push(GROUP_ADMINS);
-    if !is_config_change {
-        groups.push(GROUP_DBA);
-    }
-    groups.sort_unstable();
-    groups.dedup();
-
-    // A requester may revoke their own request if there is no session to cancel it.
-    let is_requester =
-        matches!(actor, ActorName::Principal(caller) if *caller == approval.request.principal);
-    let may_revoke_own = is_requester && approval.request.subject != RequestSubject::HELD_STATEMENT;
-    if !may_revoke_own {
-        require_group_member(state, actor, &groups)?;
-    }
+    check_may_revoke(state, actor, &approval.request)?;
 
     // Nothing is left to revoke once the request has ended or has had its full effect.
-    let is_applied = is_config_change && approval.status == ApprovalStatus::Used;
+    let is_change_applied =
+        approval.request.config().is_some() && approval.status == ApprovalStatus::Used;
     let has_deployment_ended = approval.run.is_some() && !approval.is_deploying();
-    if approval.status.is_final() || is_applied || has_deployment_ended {
+    if approval.status.is_final() || is_change_applied || has_deployment_ended {
         return Err(wrong_status_refusal(approval, approval.status));
     }
 
@@ -375,6 +392,31 @@ fn revoke(
     events.extend(access::early_end_event(state, approval, at));
     events.extend(deployment_end_events);
     Ok(events)
+}
+
+/// Checks that `actor` may revoke `request`. Its approvers and administrators may. So may DBAs,
+/// unless it is for a configuration change.
+fn check_may_revoke(
+    state: &ControlState,
+    actor: &ActorName,
+    request: &ApprovalRequest,
+) -> Result<(), Refusal> {
+    // A requester may revoke their own request if there is no session to cancel it.
+    let is_requester =
+        matches!(actor, ActorName::Principal(caller) if *caller == request.principal);
+    if is_requester && request.subject != RequestSubject::HELD_STATEMENT {
+        return Ok(());
+    }
+
+    let mut groups = request.approver_groups();
+    groups.push(GROUP_ADMINS);
+    if request.config().is_none() {
+        groups.push(GROUP_DBA);
+    }
+    groups.sort_unstable();
+    groups.dedup();
+    require_group_member(state, actor, &groups)?;
+    Ok(())
 }
 
 fn expire_due_approvals(state: &ControlState, at: Timestamp) -> Vec<Event> {

@@ -2,7 +2,7 @@
 //! by their own clocks, and it shares the inbox and the rules for votes with temporary access.
 
 use writ_model::approval::access::{OBSERVE_DURATION_MAX, OBSERVE_GROUP, RequestedAccess};
-use writ_model::{ApprovalId, DurationMs, PrincipalId, PrincipalKind};
+use writ_model::{ApprovalId, DurationMs, PrincipalId, PrincipalKind, Timestamp};
 
 use super::access::{
     PLACEHOLDER_EDGE_NAME, admin_approval_terms, build_access_request, grant_event, parse_name,
@@ -28,33 +28,11 @@ pub(super) fn decide_request(
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
     let administrator = require_human_admin(state, actor)?;
-    if service.kind() != PrincipalKind::Service {
-        return Err(Refusal::Invalid(format!(
-            "observe mode is only for services, and {service} is not one"
-        )));
-    }
-    let has_valid_duration = (DurationMs(1)..=OBSERVE_DURATION_MAX).contains(&duration);
-    if reason.trim().is_empty() || !has_valid_duration {
-        let longest = OBSERVE_DURATION_MAX.describe();
-        return Err(Refusal::Invalid(format!(
-            "observe mode needs a reason, and can last at most {longest}"
-        )));
-    }
+    check_arguments(service, duration, reason)?;
     if state.approvals.contains_key(id) {
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
-
-    // A service can have only one open request for observe mode.
-    let duplicate = state.approvals.values().find(|approval| {
-        let is_open = approval.status.can_expire() && at < approval.expires_at;
-        is_open && approval.request.is_for_observe_mode() && approval.request.principal == *service
-    });
-    if let Some(duplicate) = duplicate {
-        let open_id = &duplicate.id;
-        return Err(Refusal::Conflict(format!(
-            "{open_id} already requests observe mode for {service}; wait for it, or withdraw it with `writ approvals revoke {open_id}`"
-        )));
-    }
+    check_no_open_request(state, at, service)?;
 
     // Observe mode is a temporary membership of the service in a built-in group.
     let permitted = PermittedAccess {
@@ -86,6 +64,46 @@ pub(super) fn decide_request(
         events.push(started);
     }
     Ok(events)
+}
+
+/// Checks that observe mode is requested for a service, with a reason and an acceptable duration.
+fn check_arguments(
+    service: &PrincipalId,
+    duration: DurationMs,
+    reason: &str,
+) -> Result<(), Refusal> {
+    if service.kind() != PrincipalKind::Service {
+        return Err(Refusal::Invalid(format!(
+            "observe mode is only for services, and {service} is not one"
+        )));
+    }
+    let has_valid_duration = (DurationMs(1)..=OBSERVE_DURATION_MAX).contains(&duration);
+    if reason.trim().is_empty() || !has_valid_duration {
+        let longest = OBSERVE_DURATION_MAX.describe();
+        return Err(Refusal::Invalid(format!(
+            "observe mode needs a reason, and can last at most {longest}"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that `service` has no open request for observe mode.
+fn check_no_open_request(
+    state: &ControlState,
+    at: Timestamp,
+    service: &PrincipalId,
+) -> Result<(), Refusal> {
+    let duplicate = state.approvals.values().find(|approval| {
+        let is_open = approval.status.can_expire() && at < approval.expires_at;
+        is_open && approval.request.is_for_observe_mode() && approval.request.principal == *service
+    });
+    if let Some(duplicate) = duplicate {
+        let open_id = &duplicate.id;
+        return Err(Refusal::Conflict(format!(
+            "{open_id} already requests observe mode for {service}; wait for it, or withdraw it with `writ approvals revoke {open_id}`"
+        )));
+    }
+    Ok(())
 }
 
 /// Fails if the administrator who requested observe mode no longer is one.

@@ -96,7 +96,7 @@ pub(crate) fn adopt_sensitive_tags(
         effective.get(index)?.tag.as_ref()
     };
 
-    // An override is adopted with an event of its own. Detected tags are collected for one report.
+    // An override is adopted with an event of its own. Detected tags are adopted together.
     let mut events = Vec::new();
     let mut detected = Vec::new();
     for entry in reported {
@@ -113,12 +113,22 @@ pub(crate) fn adopt_sensitive_tags(
             detected.push(entry.clone());
         }
     }
-    if detected.is_empty() {
-        return events;
-    }
 
+    if !detected.is_empty() {
+        events.extend(adopt_detected_tags(database, &stored, detected));
+    }
+    events
+}
+
+/// Returns the events that put a node's `detected` tags into effect over the `stored` ones.
+fn adopt_detected_tags(
+    database: &DatabaseKey,
+    stored: &ClassifiedColumns,
+    detected: Vec<ColumnClassification>,
+) -> Vec<Event> {
     // If the node has a detected tag for a column that is overridden here, the override must have
     // been reset since the backup.
+    let mut events = Vec::new();
     for entry in &detected {
         if stored.overrides.iter().any(|overridden| overridden.column == entry.column) {
             let column = entry.column.clone();

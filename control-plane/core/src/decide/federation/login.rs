@@ -94,15 +94,7 @@ fn mappings_at_login(
     claims: &Claims,
 ) -> Result<BTreeSet<GroupMapping>, Refusal> {
     let mut granted = mappings_allowed_by_scim(state, id, provider.provisioned_mappings(id));
-
-    // A guarded membership that only claims have confirmed ends when they no longer do.
-    let unapproved = state.credentials.federation.unapproved.get(id);
-    granted.retain(|mapping| {
-        let is_unapproved = unapproved.is_some_and(|mappings| mappings.contains(mapping));
-        state.are_all_groups_unguarded([&mapping.group])
-            || !is_unapproved
-            || !state.needs_two_administrators()
-    });
+    granted.retain(|mapping| !needs_confirmation_by_claims(state, id, mapping));
 
     // The groups claim is optional if SCIM has provisioned the user's groups.
     let may_omit_claim = provider.directory.knows_groups_of_user(id)
@@ -115,10 +107,23 @@ fn mappings_at_login(
     Ok(granted)
 }
 
-/// Compares a user's name with the provider's, if SCIM or a link chose the user's account. Returns
+/// Returns true if the user `id` keeps `mapping` only while the claims of each login confirm it.
+/// Under the two-administrator rule, that applies to a guarded group that nobody has approved.
+fn needs_confirmation_by_claims(
+    state: &ControlState,
+    id: &PrincipalId,
+    mapping: &GroupMapping,
+) -> bool {
+    let unapproved = state.credentials.federation.unapproved.get(id);
+    let is_unapproved = unapproved.is_some_and(|mappings| mappings.contains(mapping));
+    let is_guarded = !state.are_all_groups_unguarded([&mapping.group]);
+    is_guarded && is_unapproved && state.needs_two_administrators()
+}
+
+/// Compares the name of the user `id` with the name in the `claims` of the provider `name`. Returns
 /// the event that records a difference, or an error if the difference is not acceptable.
 ///
-/// C7: an administrator can give any name to an account of their own in these ways.
+/// C7: through SCIM or a link, an administrator can give any name to an account of their own.
 fn check_name_matches_provider(
     name: &ProviderName,
     provider: &IdentityProvider,
@@ -126,38 +131,15 @@ fn check_name_matches_provider(
     id: &PrincipalId,
     claims: &Claims,
 ) -> Result<Option<Event>, Refusal> {
-    let holders = &state.credentials.holders;
-    let is_linked = state.credentials.federation.linked.contains_key(id);
     let claimed_id = provider.user_id(claims).ok();
-
-    // A difference is examined only once. Unless an administrator has linked the account, that
-    // happens at the first login.
     let names_agree = claimed_id
         .as_ref()
         .is_some_and(|claimed| claimed == id || local_part(claimed) == id.name());
-    let is_already_examined =
-        holders.login_names.contains_key(id) || (state.has_logged_in_with_sso(id) && !is_linked);
-    if names_agree || is_already_examined {
+    if names_agree || is_name_already_examined(state, id) {
         return Ok(None);
     }
 
-    // The account may really belong to an administrator or to a holder of a SCIM token, if it has
-    // the name of one at the provider, or no usable name.
-    let administrators =
-        state.principals.keys().filter(|other| state.is_member(other, &[crate::GROUP_ADMINS]));
-    let mut suspect_names = holders.scim_token_holders().chain(administrators).map(local_part);
-    let may_hide_suspect = match &claimed_id {
-        Some(claimed) => {
-            let claimed_name = local_part(claimed);
-            claimed_name != local_part(id) && suspect_names.any(|suspect| suspect == claimed_name)
-        }
-        None => true,
-    };
-
-    // Under the two-administrator rule, SCIM's word is not enough for such an account, or for a
-    // user in a guarded group. An administrator must link it.
-    let has_guarded_group = !state.are_all_groups_unguarded(&state.groups_of(id));
-    if !is_linked && state.needs_two_administrators() && (has_guarded_group || may_hide_suspect) {
+    if must_be_linked(state, id, claimed_id.as_ref()) {
         let subject = provider.subject(claims)?;
         return Err(Refusal::Login(format!(
             "SCIM named your account {id}, but it has another name at {name}; if that user is you, an administrator can run `writ identity-providers link {name} {id} --subject {subject:?}`"
@@ -165,6 +147,47 @@ fn check_name_matches_provider(
     }
 
     Ok(claimed_id.map(|claimed| Event::LoginNameDiffered { id: id.clone(), name: claimed }))
+}
+
+/// Returns true if an earlier login has compared the names of the user `id`. Unless an
+/// administrator has linked the account, that happens only at the first login.
+fn is_name_already_examined(state: &ControlState, id: &PrincipalId) -> bool {
+    let is_difference_recorded = state.credentials.holders.login_names.contains_key(id);
+    let is_linked = state.credentials.federation.linked.contains_key(id);
+    is_difference_recorded || (state.has_logged_in_with_sso(id) && !is_linked)
+}
+
+/// Returns true if the user `id`, whom the provider calls `claimed_id`, may log in only after an
+/// administrator has linked the account. Under the two-administrator rule, SCIM alone cannot vouch
+/// for a member of a guarded group, or for an account that may be a privileged person's.
+fn must_be_linked(
+    state: &ControlState,
+    id: &PrincipalId,
+    claimed_id: Option<&PrincipalId>,
+) -> bool {
+    let is_linked = state.credentials.federation.linked.contains_key(id);
+    if is_linked || !state.needs_two_administrators() {
+        return false;
+    }
+    let has_guarded_group = !state.are_all_groups_unguarded(&state.groups_of(id));
+    has_guarded_group || may_belong_to_privileged_person(state, id, claimed_id)
+}
+
+/// Returns true if the account of `id` may really belong to an administrator or to a holder of a
+/// SCIM token. It may if it has the name of one at the provider, or no usable name.
+fn may_belong_to_privileged_person(
+    state: &ControlState,
+    id: &PrincipalId,
+    claimed_id: Option<&PrincipalId>,
+) -> bool {
+    let Some(claimed_id) = claimed_id else { return true };
+    let claimed_name = local_part(claimed_id);
+
+    let administrators =
+        state.principals.keys().filter(|other| state.is_member(other, &[crate::GROUP_ADMINS]));
+    let mut privileged_names =
+        state.credentials.holders.scim_token_holders().chain(administrators).map(local_part);
+    claimed_name != local_part(id) && privileged_names.any(|name| name == claimed_name)
 }
 
 /// Returns the ID for an account that has no user yet.

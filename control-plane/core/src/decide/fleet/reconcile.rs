@@ -40,39 +40,7 @@ pub(super) fn revocation_events(
     at: Timestamp,
     known: &EdgeConfig,
 ) -> Vec<Event> {
-    // If no administrator would remain, spare the current ones, so that someone can repair the
-    // state.
-    let has_remaining_admin = state.principals.iter().any(|(id, current)| {
-        is_enabled_admin(current) && known.principals.get(id).is_some_and(is_enabled_admin)
-    });
-
-    // Each principal loses what the newer configuration no longer gives it.
-    let mut events = Vec::new();
-    for (id, current) in state.principals.iter() {
-        let Some(newer) = known.principals.get(id) else { continue };
-        if !has_remaining_admin && is_enabled_admin(current) {
-            continue;
-        }
-
-        // Each event that ends tokens advances the generation by one, and so does disabling.
-        let id = &current.id;
-        let mut generation = current.token_generation;
-        if newer.disabled {
-            let disable_events = principals::disable(state, id).unwrap_or_default();
-            if !disable_events.is_empty() {
-                generation = generation.saturating_add(1);
-            }
-            events.extend(disable_events);
-        }
-        for _ in generation..newer.token_generation {
-            events.push(Event::TokensEnded { id: id.clone() });
-        }
-
-        let groups: BTreeSet<_> = current.groups.intersection(&newer.groups).cloned().collect();
-        if groups != current.groups {
-            events.push(Event::PrincipalGroupsSet { id: id.clone(), groups });
-        }
-    }
+    let mut events = restrict_principals(state, known);
 
     // Tokens that were revoked since the backup are revoked again.
     let expires_at = at.plus(REVOCATION_RETENTION);
@@ -96,6 +64,51 @@ pub(super) fn revocation_events(
         }
     }
 
+    events
+}
+
+/// Returns the events that take from each principal what `known` no longer gives it.
+fn restrict_principals(state: &ControlState, known: &EdgeConfig) -> Vec<Event> {
+    // If no administrator would remain, spare the current ones, so that someone can repair the
+    // state.
+    let has_remaining_admin = state.principals.iter().any(|(id, current)| {
+        is_enabled_admin(current) && known.principals.get(id).is_some_and(is_enabled_admin)
+    });
+
+    let mut events = Vec::new();
+    for (id, current) in state.principals.iter() {
+        let Some(newer) = known.principals.get(id) else { continue };
+        if has_remaining_admin || !is_enabled_admin(current) {
+            events.extend(restrict_principal(state, current, newer));
+        }
+    }
+    events
+}
+
+/// Returns the events that disable `current`, end its tokens and remove its groups, as far as its
+/// `newer` version requires.
+fn restrict_principal(state: &ControlState, current: &Principal, newer: &Principal) -> Vec<Event> {
+    let id = &current.id;
+    let mut events = if newer.disabled {
+        principals::disable(state, id).unwrap_or_default()
+    } else {
+        Vec::new()
+    };
+
+    // Each event that ends tokens advances the generation by one, and so does disabling.
+    let mut generation = current.token_generation;
+    let is_newly_disabled = !events.is_empty();
+    if is_newly_disabled {
+        generation = generation.saturating_add(1);
+    }
+    for _ in generation..newer.token_generation {
+        events.push(Event::TokensEnded { id: id.clone() });
+    }
+
+    let groups: BTreeSet<_> = current.groups.intersection(&newer.groups).cloned().collect();
+    if groups != current.groups {
+        events.push(Event::PrincipalGroupsSet { id: id.clone(), groups });
+    }
     events
 }
 

@@ -41,33 +41,12 @@ pub(super) fn issue_workload_join_token(
     members: &BTreeSet<u64>,
 ) -> Result<Vec<Event>, Refusal> {
     require_system_caller(actor)?;
-    let VerifiedWorkload { role, name, issuer, subject, issued_at } = workload.clone();
-    check_length("the subject", &subject)?;
-
-    // A current member of the control plane cannot enroll again. The first node never enrolled,
-    // so it has no history.
-    let history = state.credentials.workloads.get(&name);
-    if let WorkloadRole::ControlPlane { first } = &role {
-        let initial_id = if first.as_ref() == Some(&name) { Some(FIRST_NODE_ID) } else { None };
-        let member_id = history.and_then(|history| history.member).or(initial_id);
-        if let Some(id) = member_id
-            && members.contains(&id)
-        {
-            return Err(Refusal::Invalid(format!(
-                "{name} is already node {id}; if it has lost its data, run `writ cluster remove {id}`"
-            )));
-        }
-    }
-
-    // The JWT must be newer than the one of the latest enrollment.
-    let last_issued_at = history.and_then(|history| history.last_issued_at);
-    if last_issued_at.is_some_and(|last| issued_at <= last) {
-        return Err(Refusal::Invalid(format!(
-            "this service account token was already used to enroll {name}; recreate the pod, or wait for its next token"
-        )));
-    }
+    check_length("the subject", &workload.subject)?;
+    check_not_a_member(state, workload, members)?;
+    check_jwt_unused(state, workload)?;
 
     // A control plane node gets an invitation to the cluster, and any other node a join token.
+    let VerifiedWorkload { role, name, issuer, subject, issued_at } = workload.clone();
     let expires_at = at.plus(JOIN_TOKEN_LIFETIME);
     let join_token_event = |kind, environment| {
         let replaces = Some(name.clone());
@@ -88,6 +67,41 @@ pub(super) fn issue_workload_join_token(
 
     events.push(Event::WorkloadAdmitted { hash, name, issuer, subject, issued_at });
     Ok(events)
+}
+
+/// Checks that `workload` is not already one of the control plane's `members`.
+fn check_not_a_member(
+    state: &ControlState,
+    VerifiedWorkload { role, name, .. }: &VerifiedWorkload,
+    members: &BTreeSet<u64>,
+) -> Result<(), Refusal> {
+    let WorkloadRole::ControlPlane { first } = role else { return Ok(()) };
+
+    // The first node never enrolled, so it has no history.
+    let history = state.credentials.workloads.get(name);
+    let initial_id = if first.as_ref() == Some(name) { Some(FIRST_NODE_ID) } else { None };
+    let member_id = history.and_then(|history| history.member).or(initial_id);
+    if let Some(id) = member_id
+        && members.contains(&id)
+    {
+        return Err(Refusal::Invalid(format!(
+            "{name} is already node {id}; if it has lost its data, run `writ cluster remove {id}`"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that the workload's JWT is newer than the one of its latest enrollment.
+fn check_jwt_unused(state: &ControlState, workload: &VerifiedWorkload) -> Result<(), Refusal> {
+    let name = &workload.name;
+    let history = state.credentials.workloads.get(name);
+    let last_issued_at = history.and_then(|history| history.last_issued_at);
+    if last_issued_at.is_some_and(|last| workload.issued_at <= last) {
+        return Err(Refusal::Invalid(format!(
+            "this service account token was already used to enroll {name}; recreate the pod, or wait for its next token"
+        )));
+    }
+    Ok(())
 }
 
 fn create_environment_if_missing(

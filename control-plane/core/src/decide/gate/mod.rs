@@ -72,29 +72,57 @@ pub(super) fn describe_change(
     submission: &Submission,
     events: &[Event],
 ) -> Result<UnapprovedChange, Refusal> {
-    let invalid = |error: ChainError| Refusal::Invalid(error.to_string());
+    let effects = list_effects(state, submission, events)
+        .map_err(|error| Refusal::Invalid(error.to_string()))?;
+    let step_up = needs_step_up(state, events);
 
-    // Each event is described on the state that the earlier ones leave, so that a step cannot
-    // silently undo another.
+    // The digest binds an approval to this author and to exactly these effects.
+    let digest_input = serde_json::json!([submission.actor, step_up, effects]).to_string();
+    let digest = BindingDigest(EventHash::digest(digest_input.as_bytes()).0);
+
+    let policies = events.iter().rev().find_map(|event| match event {
+        Event::PoliciesApplied { files } => Some(files.clone()),
+        _ => None,
+    });
+    let proposal = describe_secrets(events);
+    let values = effects::all_changed_values(&effects);
+    let actions = effects.into_iter().map(|effect| effect.action).collect();
+    let change = ConfigChange { actions, policies, proposal, ..ConfigChange::default() };
+    let excluded_voters = members_who_may_not_approve(state, &submission.actor, events);
+    Ok(UnapprovedChange { change, values, step_up, excluded_voters, digest })
+}
+
+/// Describes each event on the state that the earlier ones leave, so that a step cannot silently
+/// undo another.
+fn list_effects(
+    state: &ControlState,
+    submission: &Submission,
+    events: &[Event],
+) -> Result<Vec<effects::Effect>, ChainError> {
     let mut current = state.clone();
     let mut effects = Vec::new();
-    let envelopes = chain_events(state, submission, events.to_vec()).map_err(invalid)?;
-    for envelope in envelopes {
+    for envelope in chain_events(state, submission, events.to_vec())? {
         effects.extend(effects::event_effect(&current, submission.at, &envelope.event));
-        current.apply(&envelope).map_err(invalid)?;
+        current.apply(&envelope)?;
     }
+    Ok(effects)
+}
 
-    // Collect what the request needs besides the effects: the new policy, whether approvers must
-    // log in again (step-up), and the secrets that are involved.
-    let mut policies = None;
+/// Returns true if the approvers of `events` must log in again (step-up). Turning step-up on needs
+/// step-up, which proves that somebody will be able to approve later changes.
+fn needs_step_up(state: &ControlState, events: &[Event]) -> bool {
+    let turns_on_step_up = events.iter().any(
+        |event| matches!(event, Event::TwoAdministratorOptionsSet { options } if options.step_up),
+    );
+    state.rule_options.step_up || turns_on_step_up
+}
+
+/// Returns a proposal that says whether `events` issue a secret, and lists their encrypted
+/// settings.
+fn describe_secrets(events: &[Event]) -> Proposal {
     let mut proposal = Proposal::default();
-    let mut step_up = state.rule_options.step_up;
     for event in events {
         match event {
-            Event::PoliciesApplied { files } => policies = Some(files.clone()),
-            // Turning step-up on needs step-up, which proves that somebody will be able to approve
-            // later changes.
-            Event::TwoAdministratorOptionsSet { options } => step_up |= options.step_up,
             Event::TokenIssued { .. }
             | Event::PasswordSet { .. }
             | Event::JoinTokenIssued { .. }
@@ -112,16 +140,7 @@ pub(super) fn describe_change(
             _ => {}
         }
     }
-
-    // The digest binds an approval to this author and to exactly these effects.
-    let digest_input = serde_json::json!([submission.actor, step_up, effects]).to_string();
-    let digest = BindingDigest(EventHash::digest(digest_input.as_bytes()).0);
-
-    let values = effects::all_changed_values(&effects);
-    let actions = effects.into_iter().map(|effect| effect.action).collect();
-    let change = ConfigChange { actions, policies, proposal, ..ConfigChange::default() };
-    let excluded_voters = members_who_may_not_approve(state, &submission.actor, events);
-    Ok(UnapprovedChange { change, values, step_up, excluded_voters, digest })
+    proposal
 }
 
 /// Returns the members that a reviewer removes, unless the reviewer is an administrator. Otherwise one administrator could

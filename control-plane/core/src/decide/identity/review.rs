@@ -59,19 +59,22 @@ pub(super) fn decide_access_review(
     }
 
     let mut events = vec![Event::AccessReviewed { accounts: accounts.to_vec() }];
-    // Two disabled accounts may be involved in the same request. Cancel it only once.
-    let mut cancelled = BTreeSet::new();
+    events.extend(disable_rejected_accounts(state, accounts)?);
+    Ok(events)
+}
+
+/// Returns the events that disable the accounts which the reviewer does not keep.
+fn disable_rejected_accounts(
+    state: &ControlState,
+    accounts: &[ReviewedAccount],
+) -> Result<Vec<Event>, Refusal> {
+    let mut events = Vec::new();
     for account in accounts.iter().filter(|account| !account.keep) {
-        for event in principals::disable(state, &account.id)? {
-            if let Some(request_id) = event.approval_id() {
-                let is_first_cancellation = cancelled.insert(request_id.clone());
-                if !is_first_cancellation {
-                    continue;
-                }
-            }
-            events.push(event);
-        }
+        events.extend(principals::disable(state, &account.id)?);
     }
 
+    // Two disabled accounts may be involved in the same request. Cancel it only once.
+    let mut cancelled = BTreeSet::new();
+    events.retain(|event| event.approval_id().is_none_or(|id| cancelled.insert(id.clone())));
     Ok(events)
 }

@@ -38,30 +38,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::LoginNameDiffered { id, name } => {
             holders.login_names.insert_mut(id.clone(), name.clone())
         }
-        Event::TrustAdded { trust } => {
-            match &**trust {
-                Trust::Workload { name, rule } => {
-                    // A rule that now names another service gives no more access to the old one.
-                    if let Some(old) = federation.workloads.get(name)
-                        && old.service != rule.service
-                    {
-                        holders.set_end_time(&old.service, &WorkloadRule(name.clone()), at);
-                    }
-                    holders.add(&rule.service, by, WorkloadRule(name.clone()), None);
-                }
-                Trust::ScimToken { provider, .. } => {
-                    // A new SCIM token replaces the provider's previous one.
-                    holders.set_end_time(provider, &ScimToken, at);
-                    holders.add(provider, by, ScimToken, None);
-                }
-                // A link replaces every other way to log in as the user.
-                Trust::Link { user, .. } => {
-                    holders.remove_where(user, |_| true);
-                    holders.login_names.remove_mut(user);
-                }
-                Trust::Provider { .. } | Trust::Mapping { .. } => {}
-            }
-        }
+        Event::TrustAdded { trust } => record_added_trust(&mut state.credentials, envelope, trust),
         Event::TrustRemoved { removal: TrustRemoval::Workload { name } } => {
             if let Some(old) = federation.workloads.get(name) {
                 holders.set_end_time(&old.service, &WorkloadRule(name.clone()), at);
@@ -71,5 +48,38 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
             removal: TrustRemoval::Provider { name } | TrustRemoval::ScimToken { provider: name },
         } => holders.set_end_time(name, &ScimToken, at),
         _ => {}
+    }
+}
+
+/// Updates the holders of the credentials that `trust` creates or replaces.
+fn record_added_trust(
+    credentials: &mut CredentialRegistry,
+    envelope: &EventEnvelope,
+    trust: &Trust,
+) {
+    use Credential::{ScimToken, WorkloadRule};
+    let CredentialRegistry { holders, federation, .. } = credentials;
+
+    match trust {
+        Trust::Workload { name, rule } => {
+            // A rule that now names another service gives no more access to the old one.
+            if let Some(old) = federation.workloads.get(name)
+                && old.service != rule.service
+            {
+                holders.set_end_time(&old.service, &WorkloadRule(name.clone()), envelope.at);
+            }
+            holders.add(&rule.service, &envelope.actor, WorkloadRule(name.clone()), None);
+        }
+        // A new SCIM token replaces the provider's previous one.
+        Trust::ScimToken { provider, .. } => {
+            holders.set_end_time(provider, &ScimToken, envelope.at);
+            holders.add(provider, &envelope.actor, ScimToken, None);
+        }
+        // A link replaces every other way to log in as the user.
+        Trust::Link { user, .. } => {
+            holders.remove_where(user, |_| true);
+            holders.login_names.remove_mut(user);
+        }
+        Trust::Provider { .. } | Trust::Mapping { .. } => {}
     }
 }

@@ -39,32 +39,13 @@ pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperati
         return Err(scim_refusal("invalidSyntax", "Operations must be a list"));
     };
 
-    // Each operation becomes one target for every attribute that it names.
     let mut targets = Vec::new();
     for operation in operations {
         let action = parse_action(operation)?;
-        let value = get_field_ignore_case(operation, "value").unwrap_or(&Value::Null);
-        if let Some(path) = get_field_ignore_case(operation, "path").and_then(Value::as_str) {
+        for (path, value) in list_paths_and_values(kind, action, operation)? {
             targets.push((action, path, value));
-            continue;
-        }
-
-        // Without a path, the value must be an object, and each of its keys is a path.
-        let attributes = match value {
-            Value::Object(attributes) if action != PatchAction::Remove => attributes,
-            _ => return Err(scim_refusal("noTarget", "the operation needs a path")),
-        };
-        for (path, attribute_value) in attributes {
-            targets.push((action, path.as_str(), attribute_value));
-        }
-        // The attributes may also be nested under the URN of their schema.
-        if let Some(Value::Object(nested)) = get_field_ignore_case(value, &kind.urn()) {
-            for (path, attribute_value) in nested {
-                targets.push((action, path.as_str(), attribute_value));
-            }
         }
     }
-
     if targets.len() > OPERATIONS_MAX {
         return Err(scim_refusal("tooMany", format!("send at most {OPERATIONS_MAX} operations")));
     }
@@ -76,6 +57,31 @@ pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperati
         }
     }
     Ok(parsed)
+}
+
+/// Returns the path and the value of every attribute that `operation` names.
+fn list_paths_and_values(
+    kind: ResourceKind,
+    action: PatchAction,
+    operation: &Value,
+) -> Result<Vec<(&str, &Value)>, Refusal> {
+    let value = get_field_ignore_case(operation, "value").unwrap_or(&Value::Null);
+    if let Some(path) = get_field_ignore_case(operation, "path").and_then(Value::as_str) {
+        return Ok(vec![(path, value)]);
+    }
+
+    // Without a path, the value must be an object, and each of its keys is a path.
+    let attributes = match value {
+        Value::Object(attributes) if action != PatchAction::Remove => attributes,
+        _ => return Err(scim_refusal("noTarget", "the operation needs a path")),
+    };
+    let mut entries: Vec<_> = attributes.iter().collect();
+
+    // The attributes may also be nested under the URN of their schema.
+    if let Some(Value::Object(nested)) = get_field_ignore_case(value, &kind.urn()) {
+        entries.extend(nested);
+    }
+    Ok(entries.into_iter().map(|(path, value)| (path.as_str(), value)).collect())
 }
 
 /// Returns the action that an operation names in `op`, in any letter case.

@@ -27,6 +27,8 @@ pub(super) fn decide(
 ) -> Result<Vec<Event>, Refusal> {
     let directory = &context.provider.directory;
     let require_user = || directory.users.get(id).ok_or_else(|| resource_not_found(User, id));
+
+    // Every write except a deletion determines the complete new attributes of the user.
     let (before, attributes) = match write {
         ScimWrite::Create(body) => (None, User.normalize(body)?),
         ScimWrite::Replace(body) => (Some(require_user()?), User.normalize(body)?),
@@ -46,48 +48,10 @@ pub(super) fn decide(
         return Err(scim_refusal("uniqueness", "another user has this userName"));
     }
 
-    // The attribute `active` is optional.
-    let active = resource.attributes.get("active").and_then(Value::as_bool);
-    let is_deactivated = active == Some(false);
-    let (principal, mut events) = match before {
-        Some(user) => (user.principal.clone(), Vec::new()),
-        None => find_or_create_principal(context, id, &resource, is_deactivated)?,
-    };
-    let is_new_principal = !events.is_empty();
+    let (principal, PrincipalUpdate { mut events, disabled_by_scim }) =
+        create_or_update_principal(context, id, before, &resource)?;
 
-    // A deleted user who is created again is enabled again. C7: that must not give back a guarded
-    // group that was assigned by hand, so a member of one does not count as returning.
-    let returning_user = if let Some((_, deleted_user)) = directory.deleted.get(&principal)
-        && context.state.are_all_groups_unguarded(&context.state.groups_of(&principal))
-    {
-        Some(deleted_user)
-    } else {
-        None
-    };
-
-    // SCIM enables only a principal that it has disabled itself, and never undoes an
-    // administrator's decision. It leaves alone a user who was linked to another provider.
-    let previous = before.or(returning_user);
-    let mut disabled_by_scim = previous.is_some_and(|user| user.disabled_by_scim);
-    if is_new_principal {
-        disabled_by_scim = is_deactivated;
-    } else if context.has_account_for(&principal) {
-        let wants_enabling = active == Some(true) || returning_user.is_some();
-        if is_deactivated {
-            events = principals::disable(context.state, &principal)?;
-            disabled_by_scim |= !events.is_empty();
-        } else if wants_enabling && disabled_by_scim {
-            events = principals::enable(context.state, &principal)?;
-            disabled_by_scim = false;
-        }
-    }
-
-    // If `externalId` was corrected, another principal may log in with it, and is disabled too.
-    if is_deactivated {
-        events.extend(context.disable_account_owner(&resource, &principal)?);
-    }
-
-    // Omitting the attribute enables nobody, and the answer must say so.
+    // A user stays disabled if the write omits `active`, and the stored attributes must show that.
     if disabled_by_scim && !matches!(write, ScimWrite::Patch(_)) {
         resource.attributes.entry("active".to_owned()).or_insert(false.into());
     }
@@ -98,6 +62,88 @@ pub(super) fn decide(
         events.push(Event::ScimUserSet { provider: context.name.clone(), id: id.clone(), user });
     }
     Ok(events)
+}
+
+/// The effect of a SCIM write on the user's principal.
+struct PrincipalUpdate {
+    events: Vec<Event>,
+    /// The new value of [`ScimUser::disabled_by_scim`].
+    disabled_by_scim: bool,
+}
+
+/// Returns the principal of the SCIM user `id`, and the update that makes it agree with `resource`.
+/// `before` is the user's previous state, or `None` if the user is new.
+fn create_or_update_principal(
+    context: WriteContext<'_>,
+    id: &str,
+    before: Option<&ScimUser>,
+    resource: &ScimResource,
+) -> Result<(PrincipalId, PrincipalUpdate), Refusal> {
+    // The attribute `active` is optional.
+    let active = resource.attributes.get("active").and_then(Value::as_bool);
+    let is_deactivated = active == Some(false);
+
+    let (principal, creation_events) = match before {
+        Some(user) => (user.principal.clone(), Vec::new()),
+        None => find_or_create_principal(context, id, resource, is_deactivated)?,
+    };
+    let mut update = if creation_events.is_empty() {
+        disable_or_enable_principal(context, &principal, before, active)?
+    } else {
+        PrincipalUpdate { events: creation_events, disabled_by_scim: is_deactivated }
+    };
+
+    // If `externalId` was corrected, another principal may log in with it, and is disabled too.
+    if is_deactivated {
+        update.events.extend(context.disable_account_owner(resource, &principal)?);
+    }
+    Ok((principal, update))
+}
+
+/// Disables or enables an existing principal according to the optional SCIM attribute `active`.
+/// `before` is the SCIM user's previous state, or `None` if the user is new.
+fn disable_or_enable_principal(
+    context: WriteContext<'_>,
+    principal: &PrincipalId,
+    before: Option<&ScimUser>,
+    active: Option<bool>,
+) -> Result<PrincipalUpdate, Refusal> {
+    let returning_user = find_returning_user(context, principal);
+    let was_disabled_by_scim = before.or(returning_user).is_some_and(|user| user.disabled_by_scim);
+    let unchanged = PrincipalUpdate { events: Vec::new(), disabled_by_scim: was_disabled_by_scim };
+
+    // A user who was linked to another provider is left alone.
+    if !context.has_account_for(principal) {
+        return Ok(unchanged);
+    }
+
+    if active == Some(false) {
+        let events = principals::disable(context.state, principal)?;
+        let disabled_by_scim = was_disabled_by_scim || !events.is_empty();
+        return Ok(PrincipalUpdate { events, disabled_by_scim });
+    }
+
+    // SCIM enables only a principal that it has disabled itself, so that it never undoes an
+    // administrator's decision.
+    let wants_enabling = active == Some(true) || returning_user.is_some();
+    if wants_enabling && was_disabled_by_scim {
+        let events = principals::enable(context.state, principal)?;
+        return Ok(PrincipalUpdate { events, disabled_by_scim: false });
+    }
+    Ok(unchanged)
+}
+
+/// Returns the deleted SCIM user of `principal`, if creating that user again may enable it again.
+///
+/// C7: that must not give back a guarded group that was assigned by hand, so a member of one does
+/// not count as returning.
+fn find_returning_user<'a>(
+    context: WriteContext<'a>,
+    principal: &PrincipalId,
+) -> Option<&'a ScimUser> {
+    let (_, deleted_user) = context.provider.directory.deleted.get(principal)?;
+    let groups = context.state.groups_of(principal);
+    context.state.are_all_groups_unguarded(&groups).then_some(deleted_user)
 }
 
 /// Returns the principal for a new SCIM user, and the events that create it if it is new.
