@@ -265,15 +265,17 @@ impl ClientSettings {
             return federated_login::current_token(self, &self.saved_login).await;
         }
 
-        // Without a login key, the saved token cannot be renewed, so it is used as it is.
-        let Some((principal, key_hex)) = self.principal_and_key() else {
-            return match &self.saved_login.token {
-                Some(token) => Ok(token.clone()),
-                None => Err(missing_setting_error("token", "WRIT_TOKEN", "--token-file")),
-            };
-        };
+        if let Some((principal, key_hex)) = self.principal_and_key() {
+            return self.login_key_session_token(principal, key_hex).await;
+        }
 
-        // With a login key, a new login replaces a token that is missing or about to expire.
+        // The saved token cannot be renewed, so it is used as it is.
+        let saved_token = self.saved_login.token.clone();
+        saved_token.ok_or_else(|| missing_setting_error("token", "WRIT_TOKEN", "--token-file"))
+    }
+
+    /// Returns the saved token. If it is missing or about to expire, logs in with the key instead.
+    async fn login_key_session_token(&self, principal: &str, key_hex: &str) -> Result<String> {
         if let Some(token) = &self.saved_login.token {
             let expiry_seconds = decode_claims(token).map_or(0, |claims| claims.exp);
             let needed_until_micros = now_micros().saturating_add(TOKEN_REMAINING_MICROS_MIN);

@@ -36,14 +36,41 @@ struct ApplyPlan {
     templates: Vec<rules::TemplateStep>,
 }
 
-/// Runs `writ apply`.
+/// Runs `writ apply`, which shows how the configuration differs from a file, and then changes it
+/// to match.
 pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<CommandOutcome> {
-    let path = args.file.display();
     let manifest = read_manifest(args)?;
     let mut admin = client::connect(settings).await?;
     let planned = build_plan(settings, &mut admin, &manifest, args).await?;
 
-    // Show the plan. JSON and Markdown output include it in the final result instead.
+    let changes = show_plan(settings, &planned, args);
+    let changes_json: Value = changes.iter().map(ShownChange::to_json).collect();
+    let mut result_json = json!({ "changes": changes_json, "applied": false });
+    if changes.is_empty() || args.dry_run {
+        print_result(settings.format, &summarize_plan(&changes, args), &result_json);
+        return Ok(CommandOutcome::Done);
+    }
+
+    check_removals_allowed(&changes, args)?;
+    if !args.yes && !prompt_to_confirm() {
+        return Err(Failure::other("nothing was applied"));
+    }
+
+    propose_templates_early(settings, &planned, args).await;
+    let next_steps = execute_plan(settings, &mut admin, planned, args, &mut result_json).await?;
+
+    let (added, changed, removed) = count_changes(&changes);
+    let epoch = &result_json["epoch"];
+    let text = format!(
+        "\nApplied: {added} added, {changed} changed, {removed} removed (epoch {epoch}).{next_steps}"
+    );
+    print_result(settings.format, &text, &result_json);
+    Ok(CommandOutcome::Done)
+}
+
+/// Returns the changes of the plan, and prints them if the output is a table. JSON and Markdown
+/// output include them in the final result instead.
+fn show_plan(settings: &ClientSettings, planned: &ApplyPlan, args: &ApplyArgs) -> Vec<ShownChange> {
     let mut changes = Vec::new();
     for (step, result) in &planned.steps {
         changes.push(ShownChange::from_step(step, *result));
@@ -56,58 +83,47 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
             say!("{}", change.to_text());
         }
     }
+    changes
+}
 
+/// Returns the numbers of additions, changes and removals.
+fn count_changes(changes: &[ShownChange]) -> (usize, usize, usize) {
     let count = |action| changes.iter().filter(|change| change.action == action).count();
-    let added = count(Action::Add);
-    let changed = count(Action::Change);
-    let removed = count(Action::Remove);
-    let needs_prune = removed > 0 && !args.prune;
-    let changes_json: Value = changes.iter().map(ShownChange::to_json).collect();
-    let mut result_json = json!({ "changes": changes_json, "applied": false });
+    (count(Action::Add), count(Action::Change), count(Action::Remove))
+}
 
-    // If nothing is to be applied, a summary is the whole result.
-    if changes.is_empty() || args.dry_run {
-        let mut text = if changes.is_empty() {
-            format!("No changes: Writ matches {path}.")
-        } else {
-            format!("\n{added} to add, {changed} to change, {removed} to remove.")
-        };
-        if changes.is_empty() && args.invite {
-            text.push_str(" To invite an existing user, run `writ identities invite`.");
-        }
-        if needs_prune {
-            text.push_str(" Removal needs --prune.");
-        }
-        if is_markdown {
-            text = report::pull_request_comment(&changes, &text);
-        }
-        print_result(settings.format, &text, &result_json);
-        return Ok(CommandOutcome::Done);
+/// Returns the summary of a plan that is empty, or that a dry run does not apply.
+fn summarize_plan(changes: &[ShownChange], args: &ApplyArgs) -> String {
+    let (added, changed, removed) = count_changes(changes);
+    let mut text = if changes.is_empty() {
+        format!("No changes: Writ matches {}.", args.file.display())
+    } else {
+        format!("\n{added} to add, {changed} to change, {removed} to remove.")
+    };
+    if changes.is_empty() && args.invite {
+        text.push_str(" To invite an existing user, run `writ identities invite`.");
+    }
+    if removed > 0 && !args.prune {
+        text.push_str(" Removal needs --prune.");
     }
 
-    if needs_prune {
-        // A removal without `--prune` blocks the whole plan, not only that step.
-        let removals = changes.iter().filter(|change| change.action == Action::Remove);
-        let labels: Vec<&str> = removals.map(|change| &*change.label).collect();
-        return Err(Failure::other(format!(
-            "nothing was applied, because {path} would remove {}; add that to the file, or pass --prune",
-            labels.join(", ")
-        )));
+    let is_markdown = args.format == Some(ChangesFormat::Markdown);
+    if is_markdown { report::pull_request_comment(changes, &text) } else { text }
+}
+
+/// Fails if the plan removes anything without `--prune`. That blocks the whole plan.
+fn check_removals_allowed(changes: &[ShownChange], args: &ApplyArgs) -> Result<()> {
+    let removals = changes.iter().filter(|change| change.action == Action::Remove);
+    let labels: Vec<&str> = removals.map(|change| &*change.label).collect();
+    if labels.is_empty() || args.prune {
+        return Ok(());
     }
 
-    if !args.yes && !prompt_to_confirm() {
-        return Err(Failure::other("nothing was applied"));
-    }
-
-    propose_templates_early(settings, &planned, args).await;
-    let next_steps = execute_plan(settings, &mut admin, planned, args, &mut result_json).await?;
-
-    let epoch = &result_json["epoch"];
-    let text = format!(
-        "\nApplied: {added} added, {changed} changed, {removed} removed (epoch {epoch}).{next_steps}"
-    );
-    print_result(settings.format, &text, &result_json);
-    Ok(CommandOutcome::Done)
+    let path = args.file.display();
+    Err(Failure::other(format!(
+        "nothing was applied, because {path} would remove {}; add that to the file, or pass --prune",
+        labels.join(", ")
+    )))
 }
 
 /// Proposes the templates now if the command will end before its change is approved, and names the steps that are left.
@@ -151,16 +167,9 @@ async fn execute_plan(
     args: &ApplyArgs,
     result_json: &mut Value,
 ) -> Result<String> {
-    // A policy change that needs approval carries a report of its effect for the approver.
     for (step, result) in &mut steps {
-        if result.needs_approval
-            && let Change::Command(command) = &mut step.change
-            && let Some(Command::ApplyPolicies(apply)) = &mut command.command
-        {
-            let proposed = apply.policies.iter().flat_map(|policy| policy.files.clone());
-            let files: Vec<_> = proposed.map(Into::into).collect();
-            apply.plan =
-                policy::plan::plan_text_for_approver(settings, &args.approval.lake, &files).await;
+        if result.needs_approval {
+            attach_policy_report(settings, step, args).await;
         }
     }
 
@@ -176,17 +185,7 @@ async fn execute_plan(
     result_json["epoch"] = json!(applied.epoch);
 
     // An edge must analyze each template, so templates are proposed after their databases exist.
-    let mut next_steps = String::new();
-    for Step { label, change: (database, proposal), .. } in templates {
-        let submitted = templates::submit_proposal(settings, &database, None, &proposal).await;
-        let id = submitted.map_err(|failure| {
-            Failure::other(format!(
-                "the other sections are applied, but the {label} was not proposed: {failure}"
-            ))
-        })?;
-        next_steps += &format!("\nThe {label} waits for approval: writ approvals show {id}");
-        result_json["requests"][label] = json!(id);
-    }
+    let mut next_steps = propose_templates(settings, templates, result_json).await?;
 
     if args.invite {
         for (step, _) in &steps {
@@ -199,6 +198,36 @@ async fn execute_plan(
     Ok(next_steps)
 }
 
+/// If `step` changes the policies, adds a report of its effect for the approver.
+async fn attach_policy_report(settings: &ClientSettings, step: &mut Step, args: &ApplyArgs) {
+    let Change::Command(command) = &mut step.change else { return };
+    let Some(Command::ApplyPolicies(apply)) = &mut command.command else { return };
+
+    let proposed = apply.policies.iter().flat_map(|policy| policy.files.clone());
+    let files: Vec<_> = proposed.map(Into::into).collect();
+    apply.plan = policy::plan::plan_text_for_approver(settings, &args.approval.lake, &files).await;
+}
+
+/// Proposes each template, and adds its request to `result_json`. Returns the next steps as text.
+async fn propose_templates(
+    settings: &ClientSettings,
+    template_steps: Vec<rules::TemplateStep>,
+    result_json: &mut Value,
+) -> Result<String> {
+    let mut next_steps = String::new();
+    for Step { label, change: (database, proposal), .. } in template_steps {
+        let submitted = templates::submit_proposal(settings, &database, None, &proposal).await;
+        let id = submitted.map_err(|failure| {
+            Failure::other(format!(
+                "the other sections are applied, but the {label} was not proposed: {failure}"
+            ))
+        })?;
+        next_steps += &format!("\nThe {label} waits for approval: writ approvals show {id}");
+        result_json["requests"][label] = json!(id);
+    }
+    Ok(next_steps)
+}
+
 /// Returns the steps that have an effect. The control plane has checked that it would accept them.
 async fn build_plan(
     settings: &ClientSettings,
@@ -208,8 +237,40 @@ async fn build_plan(
 ) -> Result<ApplyPlan> {
     let directory = args.file.parent().unwrap_or(Path::new("."));
     let current = fetch_current_state(admin).await?;
+    print_likely_mistakes(manifest, &current);
 
-    // Point out likely mistakes in the file.
+    // The rules consist of the column tags, the two-administrator options and the policies.
+    let mut rule_steps = rules::column_tag_steps(admin, manifest).await?;
+    if let Some(spec) = &manifest.two_administrators {
+        rule_steps.push(rules::two_admin_options_step(admin, spec).await?);
+    }
+    if let Some(path) = &manifest.policies {
+        let paths = [directory.join(path)];
+        let declared = rules::declared_names(manifest);
+        let files =
+            policy::read_and_validate_policies(settings, &paths, &declared, args.allow_unknown)
+                .await?;
+        rule_steps.push(rules::policy_step(admin, &files).await?);
+    }
+
+    // New templates are proposed separately, but revoking a template is an ordinary step.
+    let (templates, revocations) = match &manifest.templates {
+        Some(path) => rules::template_steps(admin, &directory.join(path)).await?,
+        None => (Vec::new(), Vec::new()),
+    };
+    let mut steps = revocations;
+    steps.extend(plan::plan_steps(manifest, &current, directory, rule_steps)?);
+
+    // Only the control plane can compare secrets, so a dry run tells which steps have an effect.
+    let is_dry_run = true;
+    let request = build_apply_request(steps.iter(), is_dry_run);
+    let results = admin.apply(request).await?.into_inner().results;
+    let effective = steps.into_iter().zip(results).filter(|(_, result)| result.has_effect);
+    Ok(ApplyPlan { steps: effective.collect(), templates })
+}
+
+/// Prints a note about each environment that the file omits, and about each likely typo.
+fn print_likely_mistakes(manifest: &Manifest, current: &CurrentState) {
     if let Some(listed_environments) = &manifest.environments {
         for environment in &current.environments {
             if !listed_environments.contains_key(&environment.name) {
@@ -220,40 +281,9 @@ async fn build_plan(
             }
         }
     }
-    for warning in plan::typo_warnings(manifest, &current) {
+    for warning in plan::typo_warnings(manifest, current) {
         print_note(&format!("note: {warning}"));
     }
-
-    // Collect the steps of every section that the file has.
-    let mut rule_steps = rules::column_tag_steps(admin, manifest).await?;
-    if let Some(spec) = &manifest.two_administrators {
-        let step = rules::two_admin_options_step(admin, spec).await?;
-        rule_steps.push(step);
-    }
-
-    if let Some(path) = &manifest.policies {
-        let paths = [directory.join(path)];
-        let declared = rules::declared_names(manifest);
-        let files =
-            policy::read_and_validate_policies(settings, &paths, &declared, args.allow_unknown)
-                .await?;
-        let step = rules::policy_step(admin, &files).await?;
-        rule_steps.push(step);
-    }
-
-    let (templates, mut steps) = match &manifest.templates {
-        Some(path) => rules::template_steps(admin, &directory.join(path)).await?,
-        None => (Vec::new(), Vec::new()),
-    };
-    let other_steps = plan::plan_steps(manifest, &current, directory, rule_steps)?;
-    steps.extend(other_steps);
-
-    // Only the control plane can compare secrets, so a dry run tells which steps have an effect.
-    let is_dry_run = true;
-    let request = build_apply_request(steps.iter(), is_dry_run);
-    let results = admin.apply(request).await?.into_inner().results;
-    let effective = steps.into_iter().zip(results).filter(|(_, result)| result.has_effect);
-    Ok(ApplyPlan { steps: effective.collect(), templates })
 }
 
 /// Reads the configuration that the control plane has now. Fails unless the caller is an

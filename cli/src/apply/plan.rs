@@ -109,48 +109,51 @@ pub(super) fn plan_steps(
     directory: &Path,
     rule_steps: Vec<Step>,
 ) -> Result<Vec<Step>> {
-    let mut steps = Vec::new();
-
     // A section that is absent from the file is left alone.
-    if let Some(environments) = &manifest.environments {
-        let default_spec = EnvironmentSpec::default();
-        for (name, spec) in environments {
-            let spec = spec.as_ref().unwrap_or(&default_spec);
-            let changes = environment_steps(name, spec, current)?;
-            steps.extend(changes);
-        }
+    let mut steps = Vec::new();
+    if let Some(specs) = &manifest.environments {
+        steps.extend(environment_section_steps(specs, current)?);
+    }
+    steps.extend(rule_steps);
 
-        // A database that the file does not list is removed.
-        for database in &current.databases {
-            let spec = environments.get(database.environment.as_str()).and_then(Option::as_ref);
-            let is_listed =
-                spec.is_some_and(|spec| spec.databases.contains_key(database.name.as_str()));
-            if is_listed {
-                continue;
-            }
+    let (additions, reductions) = principal_and_membership_steps(manifest, current)?;
+    steps.extend(additions);
+    if let Some(specs) = &manifest.identity_providers {
+        steps.extend(provider_steps(specs, current, directory, manifest.is_dry_run)?);
+    }
+    if let Some(specs) = &manifest.channels {
+        steps.extend(channel_steps(specs, current, manifest.is_dry_run)?);
+    }
 
+    // These come last, because callers may remove themselves from `admins`.
+    steps.extend(reductions);
+    Ok(steps)
+}
+
+/// Returns the steps that make the environments and their databases match `specs`.
+fn environment_section_steps(
+    specs: &BTreeMap<String, Option<EnvironmentSpec>>,
+    current: &CurrentState,
+) -> Result<Vec<Step>> {
+    let mut steps = Vec::new();
+    let default_spec = EnvironmentSpec::default();
+    for (name, spec) in specs {
+        let spec = spec.as_ref().unwrap_or(&default_spec);
+        steps.extend(environment_steps(name, spec, current)?);
+    }
+
+    // A database that the file does not list is removed.
+    for database in &current.databases {
+        let spec = specs.get(database.environment.as_str()).and_then(Option::as_ref);
+        let is_listed =
+            spec.is_some_and(|spec| spec.databases.contains_key(database.name.as_str()));
+        if !is_listed {
             let name = qualified_name(database.environment.as_str(), database.name.as_str());
             let label = format!("database {name}");
             let change = change_from_command(Command::RemoveDatabase(v1::RemoveDatabase { name }));
             steps.push(Step::remove(label, change));
         }
     }
-
-    steps.extend(rule_steps);
-
-    let (additions, reductions) = principal_and_membership_steps(manifest, current)?;
-    steps.extend(additions);
-    if let Some(specs) = &manifest.identity_providers {
-        let changes = provider_steps(specs, current, directory, manifest.is_dry_run)?;
-        steps.extend(changes);
-    }
-    if let Some(specs) = &manifest.channels {
-        let changes = channel_steps(specs, current, manifest.is_dry_run)?;
-        steps.extend(changes);
-    }
-
-    // These come last, because callers may remove themselves from `admins`.
-    steps.extend(reductions);
     Ok(steps)
 }
 
@@ -224,24 +227,11 @@ fn database_step(
     Ok(Some(Step::create_or_update(label, old_settings.as_ref(), &json!(new), change)))
 }
 
-/// Returns a note about each name that may be a mistake: a new group that resembles an existing one, or an
-/// owner that is no group.
+/// Returns a note about each name that may be a mistake: a new group that resembles an existing
+/// one, a principal that is disabled, or an owner that is no group.
 pub(super) fn typo_warnings(manifest: &Manifest, current: &CurrentState) -> Vec<String> {
-    // A group exists if it has a member, or if an identity provider grants it.
-    let mut existing_groups: BTreeSet<&String> =
-        current.principals.iter().flat_map(|principal| &principal.groups).collect();
-    existing_groups.extend(current.mappings.iter().map(|mapping| &mapping.group));
-
-    let mut listed_groups: BTreeSet<&String> = BTreeSet::new();
-    for (group, members) in manifest.groups.iter().flatten() {
-        if !members.is_empty() {
-            listed_groups.insert(group);
-        }
-    }
-    for (_, provider) in manifest.identity_providers.iter().flatten() {
-        listed_groups.extend(provider.groups.keys());
-    }
-
+    let existing_groups = groups_in_use(current);
+    let listed_groups = groups_in_file(manifest);
     let mut warnings = Vec::new();
 
     // A new group that differs from an existing one only by a final `s` is probably a typo.
@@ -277,6 +267,27 @@ pub(super) fn typo_warnings(manifest: &Manifest, current: &CurrentState) -> Vec<
     }
 
     warnings
+}
+
+/// Returns the groups that now have a member, or that an identity provider grants.
+fn groups_in_use(current: &CurrentState) -> BTreeSet<&String> {
+    let with_members = current.principals.iter().flat_map(|principal| &principal.groups);
+    let granted = current.mappings.iter().map(|mapping| &mapping.group);
+    with_members.chain(granted).collect()
+}
+
+/// Returns the groups to which the file gives a member, or that one of its providers grants.
+fn groups_in_file(manifest: &Manifest) -> BTreeSet<&String> {
+    let mut groups = BTreeSet::new();
+    for (group, members) in manifest.groups.iter().flatten() {
+        if !members.is_empty() {
+            groups.insert(group);
+        }
+    }
+    for (_, provider) in manifest.identity_providers.iter().flatten() {
+        groups.extend(provider.groups.keys());
+    }
+    groups
 }
 
 /// Returns the ID for a name in the file, whose kind may be left out.
@@ -337,39 +348,14 @@ fn principal_and_membership_steps(
     current: &CurrentState,
 ) -> Result<(Vec<Step>, Vec<Step>)> {
     let mut declared = declared_principals(manifest);
-
-    // The file manages a group that it lists, unless an identity provider grants that group.
-    let is_managed = |group: &String| {
-        let is_in_file = manifest.groups.as_ref().is_some_and(|groups| groups.contains_key(group));
-        is_in_file && current.mappings.iter().all(|mapping| mapping.group != *group)
-    };
-    let set_groups = |id: &String, groups: Vec<String>| {
-        change_from_command(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
-    };
-
     let mut additions = Vec::new();
     let mut reductions = steps_to_disable_unlisted(manifest, current)?;
 
-    // An existing principal gains groups in one step, and loses groups in a later one.
-    for v1::Principal { id, groups: old_groups, .. } in &current.principals {
-        let listed = declared.remove(id).unwrap_or_default();
-        let gained: Vec<String> =
-            listed.iter().filter(|group| !old_groups.contains(group)).cloned().collect();
-        let old_and_gained = [old_groups.clone(), gained.clone()].concat();
-        let (lost, kept): (Vec<_>, Vec<_>) = old_and_gained
-            .iter()
-            .cloned()
-            .partition(|group| is_managed(group) && !listed.contains(group));
-
-        if !gained.is_empty() {
-            let label = format!("{id} to {}", gained.join(", "));
-            let change = set_groups(id, old_and_gained);
-            additions.push(Step { action: Action::Add, label, details: Vec::new(), change });
-        }
-        if !lost.is_empty() {
-            let label = format!("{id} from {}", lost.join(", "));
-            reductions.push(Step::remove(label, set_groups(id, kept)));
-        }
+    for principal in &current.principals {
+        let listed_groups = declared.remove(&principal.id).unwrap_or_default();
+        let (addition, reduction) = membership_steps(manifest, current, principal, &listed_groups);
+        additions.extend(addition);
+        reductions.extend(reduction);
     }
 
     // The principals that remain are new. An agent comes after the principal for which it acts.
@@ -381,6 +367,43 @@ fn principal_and_membership_steps(
     }
 
     Ok((additions, reductions))
+}
+
+/// Returns the step that adds an existing principal to the `listed` groups, and the later step
+/// that removes it from the other groups that the file manages.
+fn membership_steps(
+    manifest: &Manifest,
+    current: &CurrentState,
+    principal: &v1::Principal,
+    listed: &BTreeSet<String>,
+) -> (Option<Step>, Option<Step>) {
+    let v1::Principal { id, groups: old_groups, .. } = principal;
+    let gained: Vec<String> =
+        listed.iter().filter(|group| !old_groups.contains(group)).cloned().collect();
+    let old_and_gained = [old_groups.clone(), gained.clone()].concat();
+    let is_lost =
+        |group: &String| is_managed_group(manifest, current, group) && !listed.contains(group);
+    let (lost, kept): (Vec<_>, Vec<_>) = old_and_gained.iter().cloned().partition(is_lost);
+
+    // Each step replaces the principal's whole list of groups.
+    let set_groups = |groups: Vec<String>| {
+        change_from_command(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
+    };
+    let addition = (!gained.is_empty()).then(|| Step {
+        action: Action::Add,
+        label: format!("{id} to {}", gained.join(", ")),
+        details: Vec::new(),
+        change: set_groups(old_and_gained),
+    });
+    let reduction = (!lost.is_empty())
+        .then(|| Step::remove(format!("{id} from {}", lost.join(", ")), set_groups(kept)));
+    (addition, reduction)
+}
+
+/// Returns true if the file lists `group`, and no identity provider grants it.
+fn is_managed_group(manifest: &Manifest, current: &CurrentState, group: &str) -> bool {
+    let is_in_file = manifest.groups.as_ref().is_some_and(|groups| groups.contains_key(group));
+    is_in_file && current.mappings.iter().all(|mapping| mapping.group != group)
 }
 
 /// Returns the steps that make the identity providers and their group mappings match `specs`.

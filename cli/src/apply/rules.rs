@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use writ_model::approval::template::TemplateProposal;
 use writ_model::config::{PolicyFile, policy_digest};
 use writ_model::database_reference::qualified_name;
@@ -57,69 +57,83 @@ pub(super) async fn column_tag_steps(
     admin: &mut AdminClient,
     manifest: &Manifest,
 ) -> Result<Vec<Step>> {
-    let column_path = |column: &v1::ColumnClassification| {
-        format!("{}.{}.{}", column.schema, column.relation, column.column)
-    };
-
     let mut steps = Vec::new();
     for (environment, name, spec) in declared_databases(manifest) {
         let database = qualified_name(environment, name);
         let classifications = fetch_classifications(admin, &database).await?;
 
         for (path, tag) in &spec.columns {
-            if tag.is_empty() {
-                return Err(Failure::usage(format!(
-                    "{path} has an empty tag; to unmask it, write {HARMLESS_TAG}"
-                )));
-            }
-
-            // The control plane represents a harmless column by an empty tag.
-            let classified = classifications.iter().find(|old| column_path(old) == *path);
-            let old_tag = match classified {
-                None => "unclassified",
-                Some(old) if old.tag.is_empty() => HARMLESS_TAG,
-                Some(old) => old.tag.as_str(),
-            };
-            let label = format!("tag of {path} in {database}");
-            let detail = if old_tag == tag {
-                format!("{tag}, now set by hand")
-            } else {
-                format!("{old_tag} → {tag}")
-            };
-
-            let [schema, relation, column] = split_column_path(path)?;
-            let stored_tag = if tag == HARMLESS_TAG { String::new() } else { tag.clone() };
-            let classification = v1::OverrideClassification {
-                database: database.clone(),
-                schema,
-                relation,
-                column,
-                tag: stored_tag,
-                reason: TAG_REASON.to_owned(),
-                allow_missing_column: false,
-                allow_unknown_tag: false,
-            };
-            let change = change_from_command(Command::OverrideClassification(classification));
-            steps.push(Step { action: Action::Change, label, details: vec![detail], change });
+            let old = classifications.iter().find(|old| column_path(old) == *path);
+            steps.push(set_tag_step(&database, path, tag, old)?);
         }
 
         // Only tags that came from the file are reset. Their reason identifies them.
         for old in classifications {
-            let path = column_path(&old);
-            let was_set_by_file = old.reason == TAG_REASON;
-            if !was_set_by_file || spec.columns.contains_key(&path) {
-                continue;
+            if old.reason == TAG_REASON && !spec.columns.contains_key(&column_path(&old)) {
+                steps.push(reset_tag_step(&database, old));
             }
-
-            let v1::ColumnClassification { schema, relation, column, .. } = old;
-            let reset =
-                v1::ResetClassification { database: database.clone(), schema, relation, column };
-            let change = change_from_command(Command::ResetClassification(reset));
-            steps.push(Step::remove(format!("tag of {path} in {database}"), change));
         }
     }
 
     Ok(steps)
+}
+
+/// Returns the column's name as the file writes it: `schema.relation.column`.
+fn column_path(column: &v1::ColumnClassification) -> String {
+    format!("{}.{}.{}", column.schema, column.relation, column.column)
+}
+
+/// Returns the step that gives `tag` to the column at `path`, whose classification is now `old`.
+fn set_tag_step(
+    database: &str,
+    path: &str,
+    tag: &str,
+    old: Option<&v1::ColumnClassification>,
+) -> Result<Step> {
+    if tag.is_empty() {
+        return Err(Failure::usage(format!(
+            "{path} has an empty tag; to unmask it, write {HARMLESS_TAG}"
+        )));
+    }
+
+    // The control plane represents a harmless column by an empty tag.
+    let stored_tag = if tag == HARMLESS_TAG { "" } else { tag };
+    let old_tag = match old {
+        None => "unclassified",
+        Some(old) if old.tag.is_empty() => HARMLESS_TAG,
+        Some(old) => old.tag.as_str(),
+    };
+
+    let [schema, relation, column] = split_column_path(path)?;
+    let classification = v1::OverrideClassification {
+        database: database.to_owned(),
+        schema,
+        relation,
+        column,
+        tag: stored_tag.to_owned(),
+        reason: TAG_REASON.to_owned(),
+        allow_missing_column: false,
+        allow_unknown_tag: false,
+    };
+    let change = change_from_command(Command::OverrideClassification(classification));
+
+    let label = format!("tag of {path} in {database}");
+    let detail = if old_tag == tag {
+        format!("{tag}, now set by hand")
+    } else {
+        format!("{old_tag} → {tag}")
+    };
+    Ok(Step { action: Action::Change, label, details: vec![detail], change })
+}
+
+/// Returns the step that removes the override `old`, so that its column is classified
+/// automatically again.
+fn reset_tag_step(database: &str, old: v1::ColumnClassification) -> Step {
+    let path = column_path(&old);
+    let v1::ColumnClassification { schema, relation, column, .. } = old;
+    let reset = v1::ResetClassification { database: database.to_owned(), schema, relation, column };
+    let change = change_from_command(Command::ResetClassification(reset));
+    Step::remove(format!("tag of {path} in {database}"), change)
 }
 
 async fn fetch_classifications(
@@ -186,49 +200,24 @@ pub(super) async fn two_admin_options_step(
     ))
 }
 
-/// Returns the templates in `directory` that are neither active nor pending, and the steps that revoke the unlisted ones.
+/// Returns the templates in `directory` that are neither active nor pending, and the steps that
+/// revoke the unlisted ones.
 pub(super) async fn template_steps(
     admin: &mut AdminClient,
     directory: &Path,
 ) -> Result<(Vec<TemplateStep>, Vec<Step>)> {
-    let list_request = v1::ListApprovalsRequest { all: true, recent: 0 };
-    let approvals = admin.list_approvals(list_request).await?.into_inner().approvals;
-
-    // A template is an approval request. It is open while it is pending or granted.
-    let mut open_templates = Vec::new();
-    for listed in approvals {
-        let is_open = matches!(listed.status(), ApprovalStatus::Pending | ApprovalStatus::Granted);
-        if is_open && let Some(template) = listed.request.and_then(|request| request.template) {
-            // The list has only the start of the SQL.
-            let show_request = v1::ShowApprovalRequest { id: listed.id.clone() };
-            let reply = admin.show_approval(show_request).await?;
-            let request = reply.into_inner().request.unwrap_or_default();
-            open_templates.push((listed.id, template, request));
-        }
-    }
-
-    // Two versions of a template are equal if they have the same terms and SQL.
-    let settings = |template: &v1::Template, sql: &str| {
-        let mut value = templates::template_terms_json(template);
-        value["sql"] = json!(sql);
-        value
-    };
+    let mut open_templates = fetch_open_templates(admin).await?;
 
     let mut proposals = Vec::new();
-    let paths = files::files_with_suffix(directory, &[".yaml", ".yml"])?;
-    for path in paths {
+    for path in files::files_with_suffix(directory, &[".yaml", ".yml"])? {
         let (database, proposal) = templates::read_proposal(&path)?;
         let name = &proposal.template.name;
-        let new_settings = settings(&(&proposal.template).into(), &proposal.sql);
+        let new_settings = template_settings(&(&proposal.template).into(), &proposal.sql);
 
-        // Take this template's versions out of the list. The file may qualify the database's name.
-        let open_versions = open_templates.extract_if(.., |(_, template, request)| {
-            let is_same_database = request.database == database
-                || qualified_name(&request.environment, &request.database) == database;
-            template.name == *name && is_same_database
-        });
-        let old_settings: Vec<_> = open_versions
-            .map(|(_, template, request)| settings(&template, &request.statement_text))
+        // Take this template's versions out of the list.
+        let old_settings: Vec<Value> = open_templates
+            .extract_if(.., |open| open.is_version_of(name, &database))
+            .map(|open| template_settings(&open.template, &open.request.statement_text))
             .collect();
 
         // Propose the template unless an identical version is already open.
@@ -241,13 +230,58 @@ pub(super) async fn template_steps(
     }
 
     // The templates that are left have no file.
-    let mut revocations = Vec::new();
-    for (id, template, request) in open_templates {
-        let label = format!("template {} in {}", template.name, request.database);
-        let revoke = v1::RevokeApproval { id, reason: "it is not in writ.yaml".to_owned() };
-        let change = change_from_command(Command::RevokeApproval(revoke));
-        revocations.push(Step::remove(label, change));
+    let revocations = open_templates.into_iter().map(OpenTemplate::into_revocation).collect();
+    Ok((proposals, revocations))
+}
+
+/// A template whose approval request is pending or granted.
+struct OpenTemplate {
+    /// The ID of the approval request.
+    id: String,
+    template: v1::Template,
+    request: v1::ApprovalRequest,
+}
+
+impl OpenTemplate {
+    /// Returns true if this is the template `name` in `database`, whose name may be qualified.
+    fn is_version_of(&self, name: &str, database: &str) -> bool {
+        let request = &self.request;
+        let is_same_database = request.database == database
+            || qualified_name(&request.environment, &request.database) == database;
+        self.template.name == name && is_same_database
     }
 
-    Ok((proposals, revocations))
+    /// Returns the step that revokes this template.
+    fn into_revocation(self) -> Step {
+        let label = format!("template {} in {}", self.template.name, self.request.database);
+        let revoke =
+            v1::RevokeApproval { id: self.id, reason: "it is not in writ.yaml".to_owned() };
+        Step::remove(label, change_from_command(Command::RevokeApproval(revoke)))
+    }
+}
+
+/// Fetches the templates that are pending or granted, each with its complete SQL.
+async fn fetch_open_templates(admin: &mut AdminClient) -> Result<Vec<OpenTemplate>> {
+    let list_request = v1::ListApprovalsRequest { all: true, recent: 0 };
+    let approvals = admin.list_approvals(list_request).await?.into_inner().approvals;
+
+    let mut open_templates = Vec::new();
+    for listed in approvals {
+        let is_open = matches!(listed.status(), ApprovalStatus::Pending | ApprovalStatus::Granted);
+        if is_open && let Some(template) = listed.request.and_then(|request| request.template) {
+            // The list has only the start of the SQL.
+            let show_request = v1::ShowApprovalRequest { id: listed.id.clone() };
+            let reply = admin.show_approval(show_request).await?;
+            let request = reply.into_inner().request.unwrap_or_default();
+            open_templates.push(OpenTemplate { id: listed.id, template, request });
+        }
+    }
+    Ok(open_templates)
+}
+
+/// Returns the terms and the SQL of a template, by which two of its versions are compared.
+fn template_settings(template: &v1::Template, sql: &str) -> Value {
+    let mut value = templates::template_terms_json(template);
+    value["sql"] = json!(sql);
+    value
 }

@@ -113,26 +113,21 @@ fn find_unknown_argument(line: &str) -> Option<String> {
     while let Some(word) = words.next() {
         // Punctuation of the surrounding sentence is not part of the word.
         let word = word.trim_end_matches([';', ',', '.', ':', ')', '\'']);
-        let chars: Vec<char> = word.chars().collect();
 
         if let Some(flag) = word.strip_prefix("--") {
             // A long flag is written as `--name`, `--name=value` or `--name value`.
-            let has_value = flag.contains('=');
             let name = flag.split('=').next().unwrap_or_default();
             let argument = command.get_arguments().find(|arg| arg.get_long() == Some(name));
             let Some(argument) = argument else { return Some(format!("no --{name}")) };
 
-            let takes_value = matches!(argument.get_action(), ArgAction::Set | ArgAction::Append);
             // Skip the value. A mention may leave it out and continue with another flag.
-            if takes_value && !has_value {
+            if takes_value(argument) && !flag.contains('=') {
                 words.next_if(|next| !next.starts_with("--"));
             }
-        } else if let ['-', short] = chars[..] {
-            let argument = command.get_arguments().find(|arg| arg.get_short() == Some(short));
+        } else if let Some(letter) = short_flag_letter(word) {
+            let argument = command.get_arguments().find(|arg| arg.get_short() == Some(letter));
             let Some(argument) = argument else { return Some(format!("no {word}")) };
-
-            let takes_value = matches!(argument.get_action(), ArgAction::Set | ArgAction::Append);
-            if takes_value {
+            if takes_value(argument) {
                 words.next();
             }
         } else if let Some(subcommand) = command.find_subcommand(word) {
@@ -144,6 +139,16 @@ fn find_unknown_argument(line: &str) -> Option<String> {
     }
 
     None
+}
+
+/// Returns true if the flag is followed by a value.
+fn takes_value(argument: &clap::Arg) -> bool {
+    matches!(argument.get_action(), ArgAction::Set | ArgAction::Append)
+}
+
+/// Returns the letter of `word` if it is a short flag, such as `-f`.
+fn short_flag_letter(word: &str) -> Option<char> {
+    word.strip_prefix('-')?.parse().ok()
 }
 
 #[test]

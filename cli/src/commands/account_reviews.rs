@@ -168,18 +168,27 @@ pub(crate) async fn run(
         return Ok(CommandOutcome::Done);
     }
 
-    let mut answers = match answers_file {
+    let answers = match answers_file {
         Some(path) => {
             let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
             parse_answers(&text)?
         }
         None => prompt_for_answers(&accounts)?,
     };
+    let reviewed = pair_with_answers(accounts, answers)?;
+    let reply = submit_review(settings, &reviewed).await?;
 
-    // Pair each account with its answer.
+    let message = format!("you signed off on {} accounts", reviewed.len());
+    print_submit_result(settings, &message, reply)
+}
+
+/// Pairs each account with its answer. Fails if an answer is for none of the `accounts`.
+fn pair_with_answers(
+    accounts: Vec<v1::Principal>,
+    mut answers: BTreeMap<String, ReviewAnswer>,
+) -> Result<Vec<v1::ReviewedAccount>> {
     let mut reviewed = Vec::new();
-    for account in accounts {
-        let v1::Principal { id, groups, on_behalf_of, .. } = account;
+    for v1::Principal { id, groups, on_behalf_of, .. } in accounts {
         match answers.remove(&id) {
             Some(ReviewAnswer { keep, note }) => {
                 reviewed.push(v1::ReviewedAccount { id, groups, on_behalf_of, keep, note });
@@ -188,29 +197,30 @@ pub(crate) async fn run(
         }
     }
 
-    // An answer that is left over names an account that this reviewer may not review.
     if let Some(id) = answers.keys().next() {
         return Err(Failure::usage(format!(
             "you cannot review {id}: it does not exist, is disabled, or is you or in your delegation chain"
         )));
     }
+    Ok(reviewed)
+}
 
-    // The token may have expired during the review.
+/// Submits the reviewed accounts in batches, and returns the last reply. Fails if there are none.
+async fn submit_review(
+    settings: &ClientSettings,
+    reviewed: &[v1::ReviewedAccount],
+) -> Result<v1::SubmitReply> {
+    // A new connection is needed, because the token may have expired during the review.
     let mut admin = client::connect(settings).await?;
     let mut last_reply = None;
     for chunk in reviewed.chunks(ACCOUNTS_PER_COMMAND_MAX) {
         let review = v1::ReviewAccess { accounts: chunk.to_vec() };
-        let reply = client::submit(&mut admin, Command::ReviewAccess(review)).await?;
-        last_reply = Some(reply);
+        last_reply = Some(client::submit(&mut admin, Command::ReviewAccess(review)).await?);
     }
 
-    let Some(reply) = last_reply else {
-        return Err(Failure::usage(
-            "the file contains no answers; write keep or disable after each principal",
-        ));
-    };
-    let message = format!("you signed off on {} accounts", reviewed.len());
-    print_submit_result(settings, &message, reply)
+    last_reply.ok_or_else(|| {
+        Failure::usage("the file contains no answers; write keep or disable after each principal")
+    })
 }
 
 #[cfg(test)]

@@ -53,8 +53,36 @@ pub(crate) async fn run(
 
 /// Adds a notification channel, or replaces one. For a webhook, prints its signing secret.
 async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChannel) -> Result<()> {
-    // The options select one kind of target. Email is the default.
+    let name = args.name.clone();
     let is_webhook = args.webhook.is_some();
+    let request = build_add_request(args)?;
+
+    // If the change needs a second administrator, the call fails and names the approval request.
+    if let Err(status) = admin.add_channel(request).await {
+        if is_webhook && client::pending_approval_id(&status).is_some() {
+            print_note(&format!(
+                "After the approval, `writ channels secret {name}` shows you the signing secret."
+            ));
+        }
+        let always_wait = false;
+        client::wait_for_approval(admin, always_wait, status).await?;
+    }
+
+    // Only a webhook has a signing secret.
+    let secret = if is_webhook { Some(fetch_webhook_secret(admin, &name).await?) } else { None };
+
+    let mut text = format!("Channel {name} is saved.");
+    if let Some(secret) = &secret {
+        text += &format!("\nGive this signing secret to the receiver:\n\n    {secret}\n");
+    }
+    text += &format!("\nTo try it: writ channels test {name}");
+    print_result(settings.format, &text, &json!({ "name": name, "secret": secret }));
+    Ok(())
+}
+
+/// Converts the options of `writ channels add` to a request. Secrets may come from standard input.
+fn build_add_request(args: AddChannel) -> Result<v1::AddChannelRequest> {
+    // The options select one kind of target. Email is the default.
     let target = if let Some(argument) = args.webhook {
         let url = argument_or_stdin(argument, "URL")?;
         Target::Webhook(v1::WebhookTarget { url, secret: Vec::new() })
@@ -83,41 +111,18 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
         })
     };
 
-    let name = args.name;
     let filter = v1::ChannelFilter {
         environments: args.environment,
         groups: args.group,
         events: args.event,
     };
-    let request = v1::AddChannelRequest {
-        name: name.clone(),
+    Ok(v1::AddChannelRequest {
+        name: args.name,
         target: Some(target),
         filter: Some(filter),
         allow_private: args.allow_private,
         replace: args.replace,
-    };
-
-    // If the change needs a second administrator, the call fails and names the approval request.
-    if let Err(status) = admin.add_channel(request).await {
-        if is_webhook && client::pending_approval_id(&status).is_some() {
-            print_note(&format!(
-                "After the approval, `writ channels secret {name}` shows you the signing secret."
-            ));
-        }
-        let always_wait = false;
-        client::wait_for_approval(admin, always_wait, status).await?;
-    }
-
-    // Only a webhook has a signing secret.
-    let secret = if is_webhook { Some(fetch_webhook_secret(admin, &name).await?) } else { None };
-
-    let mut text = format!("Channel {name} is saved.");
-    if let Some(secret) = &secret {
-        text += &format!("\nGive this signing secret to the receiver:\n\n    {secret}\n");
-    }
-    text += &format!("\nTo try it: writ channels test {name}");
-    print_result(settings.format, &text, &json!({ "name": name, "secret": secret }));
-    Ok(())
+    })
 }
 
 /// Returns `argument`, or reads the secret called `label` from standard input if it is `-`.

@@ -43,38 +43,40 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
 
     // Unless the planes have their own processes, detaching needs another process to run them.
     if args.detach && !args.separate {
-        return run_in_background(&dir, args.demo).await;
+        run_in_background(&dir, args.demo).await
+    } else {
+        run_in_this_process(&dir, &settings, args).await
     }
+}
 
+/// Starts all services. Without `--detach`, then waits for Ctrl-C and stops them.
+async fn run_in_this_process(
+    dir: &Path,
+    settings: &DevSettings,
+    args: &DevStartArgs,
+) -> Result<CommandOutcome> {
     // `process::is_writ_process_for_dir` recognizes this process by the open directory.
-    let _held_open = std::fs::File::open(&dir).map_err(|error| file_error(&dir, error))?;
+    let _held_open = std::fs::File::open(dir).map_err(|error| file_error(dir, error))?;
     eprintln!("Starting Writ in {}", dir.display());
 
     let mut planes = StartedPlanes::new(args.separate);
-    let mut provider = if settings.oidc { Some(oidc::spawn(&dir, &settings)?) } else { None };
+    let mut provider = if settings.oidc { Some(oidc::spawn(dir, settings)?) } else { None };
     let provider_pid = provider.as_ref().map(Child::id);
-    let stop_provider = || {
-        if let Some(pid) = provider_pid {
-            process::terminate(pid, &dir);
-        }
-    };
 
     // If the startup fails or is interrupted, stop whatever has started.
     let startup = tokio::select! {
-        result = start_services(&mut planes, provider.as_mut(), &dir, &settings, args) => result,
+        result = start_services(&mut planes, provider.as_mut(), dir, settings, args) => result,
         signal = planes::wait_for_stop_signal() => match signal {
             Ok(()) => Err(Failure::other("interrupted before everything was ready")),
             Err(failure) => Err(failure),
         },
     };
     if let Err(failure) = startup {
-        planes.stop(&dir).await;
-        stop_provider();
-        let _ = engines::dev::stop_sample_servers(&dir, &settings);
+        let _ = stop_services(planes, provider_pid, dir, settings).await;
         return Err(failure);
     }
 
-    print!("{}", getting_started_text(&dir, &settings));
+    print!("{}", getting_started_text(dir, settings));
     if args.detach {
         return Ok(CommandOutcome::Done);
     }
@@ -82,20 +84,36 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     println!("\nPress Ctrl-C to stop.");
     planes::wait_for_stop_signal().await?;
 
-    // Stop the demo's clients first, and the database servers last.
     eprintln!("\nStopping");
-    if let Some(run_file) = RunFile::load(&dir)?
-        && let Some(demo_pid) = run_file.demo
-    {
-        process::terminate(demo_pid, &dir);
-    }
-    planes.stop(&dir).await;
-    stop_provider();
-    engines::dev::stop_sample_servers(&dir, &settings)?;
-
+    stop_demo_clients(dir)?;
+    stop_services(planes, provider_pid, dir, settings).await?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
     let _ = std::fs::remove_file(dir.join("run.toml"));
     Ok(CommandOutcome::Done)
+}
+
+/// Stops the process that generates the demo's traffic, if there is one.
+fn stop_demo_clients(dir: &Path) -> Result<()> {
+    if let Some(run_file) = RunFile::load(dir)?
+        && let Some(demo_pid) = run_file.demo
+    {
+        process::terminate(demo_pid, dir);
+    }
+    Ok(())
+}
+
+/// Stops the planes, then the identity provider, and the database servers last.
+async fn stop_services(
+    planes: StartedPlanes,
+    provider_pid: Option<u32>,
+    dir: &Path,
+    settings: &DevSettings,
+) -> Result<()> {
+    planes.stop(dir).await;
+    if let Some(pid) = provider_pid {
+        process::terminate(pid, dir);
+    }
+    engines::dev::stop_sample_servers(dir, settings)
 }
 
 /// Fails if a process of an earlier `writ dev` is still running in `dir`.
@@ -246,13 +264,40 @@ async fn start_edge(
     targets: &SampleTargets<'_>,
 ) -> Result<()> {
     let SampleTargets { dir, settings, .. } = *targets;
-    let databases = engines::dev::databases_in_use(settings);
-
-    // Write the edge's configuration, to which each database adds its own options.
     let join_token = join_token_for(admin, dir, Plane::Edge).await?;
+    let database_names = write_edge_config(dir, settings, join_token)?;
+
+    // Each database prepares for the start, and returns the steps that follow it.
+    let administrator = targets.edge_login("ADMIN")?;
+    let mut startups = Vec::new();
+    for database in engines::dev::databases_in_use(settings) {
+        startups.push(database.prepare_edge_start(dir, settings, &administrator).await?);
+    }
+    planes.start(dir, Plane::Edge).await?;
+
+    let mut check_alive = || planes.check_running(dir);
+    wait_until_classified(admin, &startups, database_names, &mut check_alive).await?;
+
+    // Once the edge has applied the newest configuration, finish each database's setup.
+    let check_epoch = || ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge);
+    poll_until("the edge", &mut check_alive, check_epoch).await?;
+    for startup in &startups {
+        poll_until("the edge", &mut check_alive, || startup.check_serves_clients()).await?;
+        startup.finish().await?;
+    }
+    Ok(())
+}
+
+/// Writes the edge's configuration, to which each database adds its own options. Returns the names
+/// of the databases.
+fn write_edge_config(
+    dir: &Path,
+    settings: &DevSettings,
+    join_token: Option<String>,
+) -> Result<Vec<String>> {
     let mut config = edge_config(dir, settings, join_token);
     let mut names = Vec::new();
-    for database in &databases {
+    for database in engines::dev::databases_in_use(settings) {
         let name = database.entry_name(settings)?;
         database.configure_edge(&mut config, settings, &name);
         names.push(name);
@@ -261,20 +306,21 @@ async fn start_edge(
         // The edge never disconnects from the sample databases.
         config.always_watched.clone_from(&names);
     }
+
     state_files::write_toml(&config_path(dir, Plane::Edge), &config)?;
+    Ok(names)
+}
 
-    // Each database prepares for the start, and returns the steps that follow it.
-    let administrator = targets.edge_login("ADMIN")?;
-    let mut startups = Vec::new();
-    for database in &databases {
-        let startup = database.prepare_edge_start(dir, settings, &administrator).await?;
-        startups.push(startup);
-    }
-    planes.start(dir, Plane::Edge).await?;
-
-    // Wait until the edge has reached each database and classified its columns.
+/// Waits until the edge has reached each database and classified its columns. `startups` and
+/// `names` list the databases in the same order.
+async fn wait_until_classified(
+    admin: &AdminClient,
+    startups: &[Box<dyn engines::dev::EdgeStartup>],
+    names: Vec<String>,
+    mut check_alive: impl FnMut() -> Result<()>,
+) -> Result<()> {
     print_progress(&format!("edge: classifying the columns of {}", names.join(" and ")));
-    let mut check_alive = || planes.check_running(dir);
+
     let mut to_classify = Vec::new();
     for (startup, name) in startups.iter().zip(names) {
         let check_reached = || startup.check_reached(admin.clone());
@@ -283,17 +329,10 @@ async fn start_edge(
             to_classify.push(name);
         }
     }
+
     for name in to_classify {
         let check_classified = || ready::check_columns_classified(admin.clone(), name.clone());
         poll_until("the edge", &mut check_alive, check_classified).await?;
-    }
-
-    // Once the edge has applied the newest configuration, finish each database's setup.
-    let check_epoch = || ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge);
-    poll_until("the edge", &mut check_alive, check_epoch).await?;
-    for startup in &startups {
-        poll_until("the edge", &mut check_alive, || startup.check_serves_clients()).await?;
-        startup.finish().await?;
     }
     Ok(())
 }

@@ -52,40 +52,54 @@ pub(super) async fn check_reachability_and_roles(
     report.pass_if_no_findings(REACHABILITY_CHECK, summary);
 
     // Check the roles of each database through its edge.
-    let mut are_all_checked = served.len() == databases.len();
-    for (database, edge) in &served {
-        let result = match client::engine_of(database) {
-            Ok(engine) => {
-                let checker = engines::commands_for(engine).doctor;
-                checker.check_database(report, settings, database, edge).await
+    let mut checked_count = 0;
+    for (database, edge) in served {
+        match check_roles(report, settings, database, edge).await {
+            Ok(()) => checked_count += 1,
+            Err(failure) => {
+                let name = qualified_name(&database.environment, &database.name);
+                let fix = format!("Check that `writ connect {name}` works from this machine.");
+                report.warn(ROLE_CHECK, format!("{name} was not checked: {failure}"), fix);
             }
-            Err(failure) => Err(failure),
-        };
-        if let Err(failure) = result {
-            are_all_checked = false;
-            let name = qualified_name(&database.environment, &database.name);
-            let fix = format!("Check that `writ connect {name}` works from this machine.");
-            report.warn(ROLE_CHECK, format!("{name} was not checked: {failure}"), fix);
         }
     }
 
-    // The role checks pass only if no database was skipped, and some engine has the column
-    // privileges that they describe.
+    if checked_count == databases.len() {
+        pass_role_checks(report, databases);
+    }
+}
+
+/// Runs the role checks of the database's engine through the edge at the address `edge`.
+async fn check_roles(
+    report: &mut Report,
+    settings: &ClientSettings,
+    database: &v1::Database,
+    edge: &str,
+) -> crate::failure::Result<()> {
+    let checker = engines::commands_for(client::engine_of(database)?).doctor;
+    checker.check_database(report, settings, database, edge).await
+}
+
+/// Passes each role check that has no findings. The summaries describe column privileges, so they
+/// are left out if no database's engine has those.
+fn pass_role_checks(report: &mut Report, databases: &[v1::Database]) {
     let has_column_privileges = |database: &v1::Database| {
         client::engine_of(database).is_ok_and(|engine| engine.properties().has_column_privileges)
     };
-    if are_all_checked && databases.iter().any(has_column_privileges) {
-        let role_checks = [
-            (ROLE_CHECK, "can read every table, and has no dangerous attribute"),
-            (LoginKind::Restricted.as_str(), "can read the unmasked columns and nothing else"),
-            (
-                LoginKind::Writer.as_str(),
-                "can change rows, but cannot read masked columns or change tables",
-            ),
-        ];
-        for (check, summary) in role_checks {
-            report.pass_if_no_findings(check, summary);
-        }
+    if !databases.iter().any(has_column_privileges) {
+        return;
+    }
+
+    let role_checks = [
+        (ROLE_CHECK, "can read every table, and has no dangerous attribute"),
+        (LoginKind::Restricted.as_str(), "can read the unmasked columns and nothing else"),
+        (
+            LoginKind::Writer.as_str(),
+            "can change rows, but cannot read masked columns or change tables",
+        ),
+    ];
+    for (check, summary) in role_checks {
+        report.pass_if_no_findings(check, summary);
     }
 }
 

@@ -22,7 +22,7 @@ pub(crate) async fn create(
     use writ_control_plane::backup::{BackupWriter, record_backup, store_recovery_public_key};
     use writ_proto::v1;
 
-    use crate::output::{print_note, print_result, say};
+    use crate::output::print_note;
 
     crate::setup::layout::check_may_write(&config.data_dir)?;
     check_parent_exists(file)?;
@@ -42,23 +42,7 @@ pub(crate) async fn create(
         last_event = end;
     }
     let new_key = backup.finish(writ_model::EventSeq(last_event)).map_err(to_failure)?;
-
-    // There is a recovery key to show only if this backup has generated one.
-    let text = format!("{} contains the keys and the log up to event {last_event}", file.display());
-    if let Some(key) = &new_key
-        && settings.format == OutputFormat::Table
-    {
-        print_note(&text);
-        print_note(
-            "This recovery key is needed to restore this backup and all later ones. It will not be shown again: store it separately from the backups",
-        );
-        say!("{}", key.expose_secret_text());
-    } else {
-        let key_text = new_key.as_ref().map(|key| key.expose_secret_text());
-        let json =
-            serde_json::json!({ "file": file, "last_event": last_event, "recovery_key": key_text });
-        print_result(settings.format, &text, &json);
-    }
+    print_backup_result(settings.format, file, last_event, new_key.as_ref());
 
     // The key is stored only after it has been shown, or nobody could decrypt later backups.
     if let Some(key) = new_key {
@@ -68,6 +52,33 @@ pub(crate) async fn create(
         print_note(&format!("The backup is complete, but its time could not be recorded: {error}"));
     }
     Ok(CommandOutcome::Done)
+}
+
+/// Prints what the backup `file` contains, and the recovery key if the backup has generated one.
+#[cfg(feature = "control-plane")]
+fn print_backup_result(
+    format: OutputFormat,
+    file: &Path,
+    last_event: u64,
+    new_key: Option<&writ_control_plane::backup::RecoveryKey>,
+) {
+    use crate::output::{print_note, print_result, say};
+
+    let text = format!("{} contains the keys and the log up to event {last_event}", file.display());
+    if let Some(key) = new_key
+        && format == OutputFormat::Table
+    {
+        print_note(&text);
+        print_note(
+            "This recovery key is needed to restore this backup and all later ones. It will not be shown again: store it separately from the backups",
+        );
+        say!("{}", key.expose_secret_text());
+    } else {
+        let key_text = new_key.map(|key| key.expose_secret_text());
+        let json =
+            serde_json::json!({ "file": file, "last_event": last_event, "recovery_key": key_text });
+        print_result(format, &text, &json);
+    }
 }
 
 /// Fails if `file` is in a directory that does not exist.

@@ -111,25 +111,15 @@ fn parse<T: ConfigFile>(
     let mut table: toml::Table =
         toml::from_str(text).map_err(|error| describe_syntax_error(text, &error))?;
 
-    // A variable's text can be read as several types. The first reading is tried first.
-    let prefix = format!("WRIT_{}_", T::NAME.to_uppercase().replace('-', "_"));
+    // A variable's text can be read as several TOML types. Start with the first reading of each.
     let mut untried_readings = Vec::new();
     for (variable, value) in variables {
-        let Some(suffix) = variable.strip_prefix(&prefix) else { continue };
-        let option = suffix.to_lowercase();
-        let options = T::options();
-        if options.contains(&option.as_str()) {
-            let mut readings = env_value_interpretations(&value);
-            if let Some(first_reading) = readings.next() {
-                table.insert(option.clone(), first_reading);
-            }
-            untried_readings.push((option, readings));
-        } else if let Some(similar_option) = closest_spelling(&option, options.iter().copied()) {
-            // Only a likely misspelling is an error. Other variables share the prefix, such as
-            // those that Kubernetes sets for a service.
-            let suggestion = similar_option.to_uppercase();
-            return Err(format!("unknown variable {variable}; did you mean {prefix}{suggestion}?"));
+        let Some(option) = option_for_variable::<T>(&variable)? else { continue };
+        let mut readings = env_value_interpretations(&value);
+        if let Some(first_reading) = readings.next() {
+            table.insert(option.clone(), first_reading);
         }
+        untried_readings.push((option, readings));
     }
 
     // While an overridden option has the wrong type, retry with the variable's next reading.
@@ -139,11 +129,9 @@ fn parse<T: ConfigFile>(
             Err(error) => collapse_whitespace(&error.to_string()),
         };
 
-        let failed_override = untried_readings
-            .iter_mut()
-            .find(|(option, _)| problem.ends_with(&format!("in `{option}`")));
-        if problem.starts_with("invalid type")
-            && let Some((option, readings)) = failed_override
+        let mistyped_override =
+            untried_readings.iter_mut().find(|(option, _)| is_type_error_in(&problem, option));
+        if let Some((option, readings)) = mistyped_override
             && let Some(next_reading) = readings.next()
         {
             table.insert(option.clone(), next_reading);
@@ -151,6 +139,32 @@ fn parse<T: ConfigFile>(
             return Err(suggest_for_unknown_field(&problem));
         }
     }
+}
+
+/// Returns the option of the file `T` that an environment variable overrides, if there is one.
+/// Fails if the variable's name is probably misspelled.
+fn option_for_variable<T: ConfigFile>(
+    variable: &str,
+) -> std::result::Result<Option<String>, String> {
+    let prefix = format!("WRIT_{}_", T::NAME.to_uppercase().replace('-', "_"));
+    let Some(suffix) = variable.strip_prefix(&prefix) else { return Ok(None) };
+    let option = suffix.to_lowercase();
+    let options = T::options();
+    if options.contains(&option.as_str()) {
+        return Ok(Some(option));
+    }
+
+    // Other variables share the prefix, such as those that Kubernetes sets for a service.
+    let Some(similar_option) = closest_spelling(&option, options.iter().copied()) else {
+        return Ok(None);
+    };
+    let suggestion = similar_option.to_uppercase();
+    Err(format!("unknown variable {variable}; did you mean {prefix}{suggestion}?"))
+}
+
+/// Returns true if the error message `problem` says that `option` has a value of the wrong type.
+fn is_type_error_in(problem: &str, option: &str) -> bool {
+    problem.starts_with("invalid type") && problem.ends_with(&format!("in `{option}`"))
 }
 
 /// Returns the message of `error`, preceded by the number of its line in `text`.

@@ -118,33 +118,10 @@ pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
     let query_nice = file.query_nice;
     let config = config_from_file(file)?;
 
-    // While another lake is the writer, this one waits as a standby. After a promotion, it keeps
-    // the standby's lock until it has started, because `writ lake promote` waits for that lock.
-    let mut standby_lock = None;
-    let running = loop {
-        let writer = match app::start(config.clone(), lake_ports(query_nice)).await {
-            Ok(running) => break running,
-            Err(LakeError::Store(StoreError::NotTheWriter(writer))) => writer,
-            Err(error) => return Err(lake_failure(error)),
-        };
-
-        tracing::info!(
-            writer,
-            "this lake is a standby; to make it the writer, run `writ lake promote` on this machine"
-        );
-        drop(standby_lock.take());
-        sd_notify::notify_ready();
-
-        let clock = clock();
-        let promotion = tokio::select! {
-            promotion = standby::follow_until_promoted(&config, &clock) => promotion,
-            signal = wait_for_stop_signal() => return signal.map(|()| CommandOutcome::Done),
-        };
-        standby_lock = Some(promotion.map_err(lake_failure)?);
+    let started = start_when_writer(&config, || lake_ports(query_nice)).await?;
+    let Some(StartedWriter { running, was_standby }) = started else {
+        return Ok(CommandOutcome::Done);
     };
-
-    let was_standby = standby_lock.is_some();
-    drop(standby_lock);
     sd_notify::notify_ready();
 
     // This lake is the writer until it is stopped or another lake takes over the bucket.
@@ -165,6 +142,47 @@ pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
 
     RunningPlane::Lake(Box::new(running)).shutdown().await;
     stop_result.map(|()| CommandOutcome::Done)
+}
+
+/// A lake that has started as the writer.
+struct StartedWriter {
+    running: app::RunningLake,
+    /// True if this process was a standby first, and was then promoted.
+    was_standby: bool,
+}
+
+/// Starts the lake as the writer. While another lake is the writer, waits as a standby for a
+/// promotion. Returns `None` if a shutdown signal arrives during that wait.
+async fn start_when_writer(
+    config: &LakeConfig,
+    make_ports: impl Fn() -> LakePorts,
+) -> Result<Option<StartedWriter>> {
+    // After a promotion, the standby's lock is kept until the lake has started, because
+    // `writ lake promote` waits for that lock.
+    let mut standby_lock = None;
+    loop {
+        let writer = match app::start(config.clone(), make_ports()).await {
+            Ok(running) => {
+                return Ok(Some(StartedWriter { running, was_standby: standby_lock.is_some() }));
+            }
+            Err(LakeError::Store(StoreError::NotTheWriter(writer))) => writer,
+            Err(error) => return Err(lake_failure(error)),
+        };
+
+        tracing::info!(
+            writer,
+            "this lake is a standby; to make it the writer, run `writ lake promote` on this machine"
+        );
+        drop(standby_lock.take());
+        sd_notify::notify_ready();
+
+        let clock = clock();
+        let promotion = tokio::select! {
+            promotion = standby::follow_until_promoted(config, &clock) => promotion,
+            signal = wait_for_stop_signal() => return signal.map(|()| None),
+        };
+        standby_lock = Some(promotion.map_err(lake_failure)?);
+    }
 }
 
 /// Makes the standby that runs on this machine the writer, and waits until it serves.
@@ -192,13 +210,31 @@ pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Resul
     print_note(&format!(
         "Promoting {name}: it stops the former writer and copies the newest files."
     ));
+    wait_for_promotion(&control, file, started).await?;
 
-    // Wait for the standby to end. The timeout applies only until the promotion is in the bucket.
+    let seconds = started.elapsed().as_secs_f64();
+    let text = format!(
+        "{name} is the writer now ({seconds:.1} s). The former writer becomes a standby when it reaches the bucket."
+    );
+    let json = json!({ "writer": name, "promoted": true, "seconds": seconds });
+    print_result(settings.format, &text, &json);
+    Ok(CommandOutcome::Done)
+}
+
+/// Waits until the standby has become the writer. A stop signal or a timeout withdraws the request.
+async fn wait_for_promotion(
+    control: &StandbyControl,
+    file: &LakeFile,
+    started: Instant,
+) -> Result<()> {
+    let name = &file.name;
     let stop_signal = wait_for_stop_signal();
     tokio::pin!(stop_signal);
+
     while control.is_running().map_err(lake_failure)? {
         let is_interrupted =
             tokio::time::timeout(PROMOTION_POLL_INTERVAL, &mut stop_signal).await.is_ok();
+        // The timeout applies only until the promotion is in the bucket.
         let is_overdue = || control.is_promotion_pending() && started.elapsed() > PROMOTION_TIMEOUT;
         if is_interrupted || is_overdue() {
             control.clear_request();
@@ -212,14 +248,7 @@ pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Resul
     if !is_serving(file).await {
         return Err(Failure::other(format!("{name} has stopped; its log says why")));
     }
-
-    let seconds = started.elapsed().as_secs_f64();
-    let text = format!(
-        "{name} is the writer now ({seconds:.1} s). The former writer becomes a standby when it reaches the bucket."
-    );
-    let json = json!({ "writer": name, "promoted": true, "seconds": seconds });
-    print_result(settings.format, &text, &json);
-    Ok(CommandOutcome::Done)
+    Ok(())
 }
 
 /// Returns true if the lake that `file` configures accepts connections on its ingest port.
@@ -313,22 +342,17 @@ fn parse_optional<T: std::str::FromStr<Err: ToString>>(text: Option<&String>) ->
 
 /// Counts the matching records, and erases their SQL text and values if `--yes` was given.
 pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Result<CommandOutcome> {
-    let EraseArgs { config, statement, principal, environment, before, reason, yes } = erase;
-    let is_confirmed = *yes;
+    let reason = &erase.reason;
+    let is_confirmed = erase.yes;
     if reason.trim().is_empty() || reason.len() > REASON_BYTES_MAX {
         return Err(Failure::usage(format!(
             "--reason must not be empty or longer than {REASON_BYTES_MAX} bytes"
         )));
     }
 
-    let file: LakeFile = load_given_or_default_path(config.as_deref())?;
+    let file: LakeFile = load_given_or_default_path(erase.config.as_deref())?;
     check_may_write(&file.data_dir)?;
-    let filter = ErasureFilter {
-        principal: parse_optional(principal.as_ref())?,
-        environment: parse_optional(environment.as_ref())?,
-        statement: parse_optional(statement.as_ref())?,
-        before: parse_optional(before.as_ref())?.map(|time: Moment| Timestamp(time.micros())),
-    };
+    let filter = parse_erasure_filter(erase)?;
 
     // Scan the lake for matching records. Without a confirmation, they are only counted.
     let storage = config_from_file(file)?.storage_config();
@@ -339,29 +363,38 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
         .map_err(|error| Failure::other(error.to_string()))?;
     let counts = eraser.counts();
 
-    let mut old_versions = Ok(RemainingVersions::default());
-    if is_confirmed {
+    let old_versions = if is_confirmed {
+        // A versioned bucket may still hold the erased text in old versions of its objects.
         let find_old_versions = eraser.remaining_versions_finder();
         let on_erased = |done, total| progress.report("erased up to record", done, total);
-        let erasure = tokio::task::block_in_place(|| eraser.erase(reason, &on_erased));
-        erasure.map_err(|error| {
+        tokio::task::block_in_place(|| eraser.erase(reason, &on_erased)).map_err(|error| {
             Failure::other(format!("{error}; run the same command again to resume"))
         })?;
+        tokio::task::block_in_place(find_old_versions)
+    } else {
+        Ok(RemainingVersions::default())
+    };
 
-        // A versioned bucket may still hold the text in old versions of its objects.
-        old_versions = tokio::task::block_in_place(find_old_versions);
-    }
-
-    let ErasureCounts { erasable, approvals } = counts;
     let json = json!({
         "erased": is_confirmed,
-        "records": erasable,
-        "approvals": approvals,
+        "records": counts.erasable,
+        "approvals": counts.approvals,
         "old_versions": old_versions.as_ref().ok().map(remaining_versions_json),
     });
     let text = describe_erasure(counts, is_confirmed) + &describe_remaining_versions(&old_versions);
     print_result(settings.format, &text, &json);
-    Ok(if erasable == 0 { CommandOutcome::No } else { CommandOutcome::Done })
+    Ok(if counts.erasable == 0 { CommandOutcome::No } else { CommandOutcome::Done })
+}
+
+/// Parses the options that select the records to erase.
+fn parse_erasure_filter(erase: &EraseArgs) -> Result<ErasureFilter> {
+    let EraseArgs { statement, principal, environment, before, .. } = erase;
+    Ok(ErasureFilter {
+        principal: parse_optional(principal.as_ref())?,
+        environment: parse_optional(environment.as_ref())?,
+        statement: parse_optional(statement.as_ref())?,
+        before: parse_optional(before.as_ref())?.map(|time: Moment| Timestamp(time.micros())),
+    })
 }
 
 fn remaining_versions_json(versions: &RemainingVersions) -> serde_json::Value {

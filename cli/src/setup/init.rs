@@ -20,21 +20,37 @@ use crate::settings::{ClientSettings, SavedLogin, path_beside_saved_login};
 
 /// Runs `writ init`, which creates a cluster on this machine or adds a node to the current one.
 pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<CommandOutcome> {
-    // Without a plane, the command sets up all three. An edge or a lake joins the current cluster.
-    let is_all_planes = args.plane.is_none();
-    let other_planes: &[Plane] = match args.plane {
-        None => &[Plane::Lake, Plane::Edge],
-        Some(Plane::ControlPlane) => &[],
-        Some(plane) => {
-            let token = issue_join_token(settings, plane, &args.environment).await?;
-            return join::set_up_node(settings, plane, &token, &args.machine).await;
-        }
-    };
+    // An edge or a lake joins the current cluster.
+    if let Some(plane @ (Plane::Edge | Plane::Lake)) = args.plane {
+        let token = issue_join_token(settings, plane, &args.environment).await?;
+        return join::set_up_node(settings, plane, &token, &args.machine).await;
+    }
     if args.machine.name.is_some() {
         return Err(Failure::usage("--name is only for `writ init edge` and `writ init lake`"));
     }
 
-    // Prepare the configuration files before anything is created.
+    let login = create_cluster(args).await?;
+
+    let url = login.control_plane.unwrap_or_default();
+    let admin = login.principal.unwrap_or_default();
+    let next_step = match args.plane {
+        None => "add a database with `writ apply -f writ.yaml` or `writ databases add`",
+        Some(_) => "add the other machines with `writ join-token`",
+    };
+    let text =
+        format!("Created a cluster at {url}. You are logged in as {admin}.\nNext, {next_step}.");
+    print_result(settings.format, &text, &json!({ "control_plane": url, "admin": admin }));
+    Ok(CommandOutcome::Done)
+}
+
+/// Sets up a new control plane on this machine, with a lake and an edge if `args` names no plane.
+/// Saves and returns the login of the first administrator.
+async fn create_cluster(args: &InitArgs) -> Result<SavedLogin> {
+    let is_all_planes = args.plane.is_none();
+    let other_planes: &[Plane] = if is_all_planes { &[Plane::Lake, Plane::Edge] } else { &[] };
+
+    // Prepare the configuration files before anything is created. The option `shares_host` lets an
+    // edge or a lake enroll with the control plane's host name.
     let host = machine::public_host_name(&args.machine)?;
     let credentials = machine::ask_for_credentials(&args.machine, is_all_planes)?;
     let (mut config, shares_host) = control_plane_config(&host, args)?;
@@ -47,11 +63,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
     check_edge_port_is_unique(&config, &other_configs, &args.machine)?;
 
     // If a later step fails, dropping `setup` removes what it has created.
-    let mut setup = PendingSetup::default();
-    setup.claim_data_dir(&config)?;
-    for other_config in &other_configs {
-        setup.claim_data_dir(other_config)?;
-    }
+    let mut setup = claim_data_dirs(&config, &other_configs)?;
     if is_all_planes {
         setup.store_credentials(&credentials)?;
     }
@@ -72,18 +84,17 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
     back_up_saved_login()?;
     login.save()?;
     setup.commit_and_start_services(&args.machine)?;
+    Ok(login)
+}
 
-    let url = login.control_plane.unwrap_or_default();
-    let admin = login.principal.unwrap_or_default();
-    let next_step = if is_all_planes {
-        "add a database with `writ apply -f writ.yaml` or `writ databases add`"
-    } else {
-        "add the other machines with `writ join-token`"
-    };
-    let text =
-        format!("Created a cluster at {url}. You are logged in as {admin}.\nNext, {next_step}.");
-    print_result(settings.format, &text, &json!({ "control_plane": url, "admin": admin }));
-    Ok(CommandOutcome::Done)
+/// Starts a setup that has reserved the data directory of each plane.
+fn claim_data_dirs(control_plane: &NewConfig, other_planes: &[NewConfig]) -> Result<PendingSetup> {
+    let mut setup = PendingSetup::default();
+    setup.claim_data_dir(control_plane)?;
+    for config in other_planes {
+        setup.claim_data_dir(config)?;
+    }
+    Ok(setup)
 }
 
 /// Fails if more than one listener of the new planes has the port that `--edge-port` gives.

@@ -143,49 +143,68 @@ pub(crate) async fn print_join_tokens(
 
     // Each token may need its own approval, so a failure must not lose the earlier ones.
     let mut tokens = Vec::new();
-    let mut first_failure = None;
-    let is_json_list = args.kinds.len() > 1 && settings.format == crate::output::OutputFormat::Json;
     for plane in &args.kinds {
-        let token = match IssuedToken::for_node(settings, *plane, args).await {
-            Ok(token) => token,
-            Err(failure) => {
-                first_failure = Some(failure);
-                break;
+        match IssuedToken::for_node(settings, *plane, args).await {
+            Ok(token) => {
+                print_issued_token(settings, args, *plane, &token);
+                tokens.push(token);
             }
-        };
-
-        // A single token is printed without a heading, so that a script can capture it.
-        if args.kinds.len() == 1 {
-            print_result(settings.format, &token.text, &token.to_json());
-        } else if !is_json_list {
-            crate::output::say!("# {}\n{}\n", plane.name(), token.text);
+            Err(failure) => {
+                print_token_array(settings, args, &tokens);
+                print_missing_kinds(args, tokens.len());
+                return Err(failure);
+            }
         }
-        tokens.push(token);
     }
-
-    // In JSON, several tokens form one array, which can be printed only at the end.
-    if is_json_list && !tokens.is_empty() {
-        let array = tokens.iter().map(IssuedToken::to_json).collect();
-        print_result(settings.format, "", &array);
-    }
-
-    if let Some(failure) = first_failure {
-        if !tokens.is_empty() {
-            let missing_kinds: Vec<_> =
-                args.kinds.iter().skip(tokens.len()).map(|plane| plane.name()).collect();
-            print_note(&format!(
-                "Keep these tokens. When you run the command again, name only: {}",
-                missing_kinds.join(" ")
-            ));
-        }
-        return Err(failure);
-    }
+    print_token_array(settings, args, &tokens);
 
     let expiry = tokens.first().map(IssuedToken::expires_at).unwrap_or_default();
     print_note(&format!(
         "Run `writ join TOKEN` on the new machine. A token works once, until {expiry}."
     ));
     Ok(CommandOutcome::Done)
+}
+
+/// Returns true if the tokens form one JSON array, which can be printed only at the end.
+fn prints_token_array(settings: &ClientSettings, args: &JoinTokenArgs) -> bool {
+    args.kinds.len() > 1 && settings.format == crate::output::OutputFormat::Json
+}
+
+/// Prints the token for `plane`, unless it belongs in a JSON array.
+fn print_issued_token(
+    settings: &ClientSettings,
+    args: &JoinTokenArgs,
+    plane: Plane,
+    token: &IssuedToken,
+) {
+    // A single token is printed without a heading, so that a script can capture it.
+    if args.kinds.len() == 1 {
+        print_result(settings.format, &token.text, &token.to_json());
+    } else if !prints_token_array(settings, args) {
+        crate::output::say!("# {}\n{}\n", plane.name(), token.text);
+    }
+}
+
+/// Prints `tokens` as a JSON array, if the output has that form and there are any.
+fn print_token_array(settings: &ClientSettings, args: &JoinTokenArgs, tokens: &[IssuedToken]) {
+    if prints_token_array(settings, args) && !tokens.is_empty() {
+        let array = tokens.iter().map(IssuedToken::to_json).collect();
+        print_result(settings.format, "", &array);
+    }
+}
+
+/// Names the kinds of node that still need a token, if some tokens were issued before a failure.
+fn print_missing_kinds(args: &JoinTokenArgs, issued_count: usize) {
+    if issued_count == 0 {
+        return;
+    }
+
+    let missing_kinds: Vec<_> =
+        args.kinds.iter().skip(issued_count).map(|plane| plane.name()).collect();
+    print_note(&format!(
+        "Keep these tokens. When you run the command again, name only: {}",
+        missing_kinds.join(" ")
+    ));
 }
 
 /// A token whose checksum is correct.

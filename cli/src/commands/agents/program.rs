@@ -116,8 +116,8 @@ pub(crate) async fn exit_with_status(
     std::process::exit(platform::exit_code(status))
 }
 
-/// Runs the program until it exits. This process outlives it, so that it can end the delegation. Once `stop`
-/// completes, the program is terminated, and killed if that does not help.
+/// Runs the program until it exits. This process outlives it, so that it can end the delegation.
+/// Once `stop` completes, the program is terminated, and killed if that does not help.
 pub(crate) async fn supervise_child_process(
     command: &[OsString],
     variables: Vec<(&str, String)>,
@@ -125,9 +125,28 @@ pub(crate) async fn supervise_child_process(
 ) -> io::Result<ExitStatus> {
     let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut process = Command::new(program);
+    remove_inherited_credentials(&mut process);
 
-    // C6: the program must not inherit the person's credentials. Any of Writ's variables may hold
-    // or name one, and those of GitHub Actions yield new ones.
+    // The terminal sends Ctrl-C to the program as well.
+    let _interrupt = platform::ignore_interrupts()?;
+    let mut signals = platform::stop_signals()?;
+    let mut child = process.args(arguments).envs(variables).spawn()?;
+
+    // Pass the signals that follow `stop`, and those that this process receives, to the program.
+    let mut escalation = std::pin::pin!(escalating_signals(stop).fuse());
+    loop {
+        let signal = tokio::select! {
+            Some(signal) = escalation.next() => signal,
+            status = child.wait() => return status,
+            Some(signal) = signals.next() => signal,
+        };
+        platform::stop(&mut child, signal);
+    }
+}
+
+/// C6: the program must not inherit the person's credentials. Any of Writ's variables may hold or
+/// name one, and those of GitHub Actions yield new ones.
+fn remove_inherited_credentials(process: &mut Command) {
     for (name, _) in std::env::vars_os() {
         let uppercase_name = name.to_ascii_uppercase();
         let Some(uppercase_name) = uppercase_name.to_str() else { continue };
@@ -138,29 +157,14 @@ pub(crate) async fn supervise_child_process(
             process.env_remove(name);
         }
     }
+}
 
-    // The terminal sends Ctrl-C to the program as well.
-    let _interrupt = platform::ignore_interrupts()?;
-    let mut signals = platform::stop_signals()?;
-    let mut child = process.args(arguments).envs(variables).spawn()?;
-
-    // Once `stop` completes, this stream yields each of the two signals after a grace period.
-    let after_grace = |signal| tokio::time::sleep(STOP_GRACE).map(move |()| signal);
-    let escalation = stop.into_stream().flat_map(|()| {
-        let stop_sequence = [StopSignal::Terminate, StopSignal::Kill];
-        futures::stream::iter(stop_sequence).then(after_grace)
-    });
-    let mut escalation = std::pin::pin!(escalation.fuse());
-
-    // Pass those signals, and the ones that this process receives, to the program until it exits.
-    loop {
-        let signal = tokio::select! {
-            Some(signal) = escalation.next() => signal,
-            status = child.wait() => return status,
-            Some(signal) = signals.next() => signal,
-        };
-        platform::stop(&mut child, signal);
-    }
+/// Once `stop` completes, yields the signals to terminate and to kill, each after a grace period.
+fn escalating_signals(stop: impl Future<Output = ()>) -> impl futures::Stream<Item = StopSignal> {
+    stop.into_stream().flat_map(|()| {
+        let after_grace = |signal| tokio::time::sleep(STOP_GRACE).map(move |()| signal);
+        futures::stream::iter([StopSignal::Terminate, StopSignal::Kill]).then(after_grace)
+    })
 }
 
 /// Runs the agent's program with the delegation's `token`, until it exits.

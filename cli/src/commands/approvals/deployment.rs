@@ -80,12 +80,10 @@ async fn fetch_statement_list(
         let query = approval.deployment_statements_query(STATEMENTS_MAX + 1);
         pg_client::query_rows(&client, &query).await
     };
-    let Ok(answer) = tokio::time::timeout(LAKE_WAIT_MAX, query_lake).await else {
-        return "unknown: the lake did not answer in time".to_owned();
-    };
-    let rows = match answer {
-        Ok(rows) => rows,
-        Err(failure) => return format!("unknown: {failure}"),
+    let rows = match tokio::time::timeout(LAKE_WAIT_MAX, query_lake).await {
+        Ok(Ok(rows)) => rows,
+        Ok(Err(failure)) => return format!("unknown: {failure}"),
+        Err(_elapsed) => return "unknown: the lake did not answer in time".to_owned(),
     };
 
     let mut queries = Vec::new();
@@ -97,45 +95,58 @@ async fn fetch_statement_list(
             sqlstate: row.get("sqlstate").unwrap_or_default(),
         });
     }
+    format_query_list(approval, &queries)
+}
 
+/// Returns one line for each query up to the limit, and a last line that says where to find more.
+fn format_query_list(approval: &v1::Approval, queries: &[RecordedQuery<'_>]) -> String {
     // The engine tells which queries are known not to have committed.
     let engine = approval.deployment_engine().map(writ_engines::support_for);
     let remarks =
-        engine.map(|engine| engine.annotate_uncommitted_queries(&queries)).unwrap_or_default();
+        engine.map(|engine| engine.annotate_uncommitted_queries(queries)).unwrap_or_default();
 
     let mut lines = Vec::new();
     for (position, query) in queries.iter().take(STATEMENTS_MAX).enumerate() {
-        // A tool may send a whole file, which starts with comments. Show the text from its first
-        // statement, on one line.
-        let sql = query.text;
-        let offsets = engine.map(|engine| engine.statement_offsets(sql)).unwrap_or_default();
-        let statements = match offsets.first() {
-            Some(&start) => sql.get(start..).unwrap_or(sql),
-            None => sql,
+        let offsets = engine.map(|engine| engine.statement_offsets(query.text)).unwrap_or_default();
+        let result = match remarks.get(&position) {
+            Some(remark) => (*remark).to_owned(),
+            None => describe_query_result(query, offsets.len()),
         };
-        let words: Vec<&str> = statements.split_whitespace().collect();
-        let text = words.join(" ");
-
-        let result = if let Some(remark) = remarks.get(&position) {
-            (*remark).to_owned()
-        } else if !query.sqlstate.is_empty() {
-            format!("error {}", query.sqlstate)
-        } else if query.command_tag.is_empty() {
-            "no result".to_owned()
-        } else if offsets.len() > 1 {
-            format!("{} statements", offsets.len())
-        } else {
-            query.command_tag.to_owned()
-        };
-
-        let shown_text: String = text.chars().take(CELL_CHARS_MAX).collect();
-        let ellipsis = if text.chars().count() > CELL_CHARS_MAX { "…" } else { "" };
-        lines.push(format!("{result:<16} {shown_text}{ellipsis}"));
+        let text = abbreviate_query(query.text, &offsets);
+        lines.push(format!("{result:<16} {text}"));
     }
 
-    let more = if rows.len() > STATEMENTS_MAX { "and more; " } else { "" };
+    let more = if queries.len() > STATEMENTS_MAX { "and more; " } else { "" };
     lines.push(format!(
         "{more}the lake's table statements has them all, also the reads, under this delegation_id"
     ));
     lines.join("\n")
+}
+
+/// Describes the result of a query that consists of `statement_count` statements.
+fn describe_query_result(query: &RecordedQuery<'_>, statement_count: usize) -> String {
+    if !query.sqlstate.is_empty() {
+        format!("error {}", query.sqlstate)
+    } else if query.command_tag.is_empty() {
+        "no result".to_owned()
+    } else if statement_count > 1 {
+        format!("{statement_count} statements")
+    } else {
+        query.command_tag.to_owned()
+    }
+}
+
+/// Shortens `sql` to one line that begins with its first statement.
+fn abbreviate_query(sql: &str, statement_offsets: &[usize]) -> String {
+    // A tool may send a whole file, which starts with comments.
+    let statements = match statement_offsets.first() {
+        Some(&start) => sql.get(start..).unwrap_or(sql),
+        None => sql,
+    };
+    let words: Vec<&str> = statements.split_whitespace().collect();
+    let text = words.join(" ");
+
+    let shown_text: String = text.chars().take(CELL_CHARS_MAX).collect();
+    let ellipsis = if text.chars().count() > CELL_CHARS_MAX { "…" } else { "" };
+    format!("{shown_text}{ellipsis}")
 }

@@ -159,27 +159,41 @@ async fn show(
         details.extend(config_change_sections(&row, change));
     }
 
-    // A table shows text in place of structured values, and omits the fields that do not apply.
     if settings.format == OutputFormat::Table {
-        format_approval_fields_as_text(&mut row);
-        for (title, text) in &details {
-            row[*title] = json!(text);
-        }
-        row["approvers"] = json!(writ_model::ApprovalStep::describe_all(&request.steps()));
-        for key in hidden_approval_fields(&request) {
-            row[*key] = Value::Null;
-        }
+        adapt_details_for_table(&mut row, &request, &details);
     }
+    print_object(settings.format, &shown_fields(&request, &details), &row);
+    Ok(CommandOutcome::Done)
+}
 
-    // Each field is a title and a key in `row`. A detail is stored under its own title.
+/// Replaces the structured values in `row` with text, adds each of `details` under its title, and
+/// clears the fields that do not apply to `request`.
+fn adapt_details_for_table(
+    row: &mut Value,
+    request: &v1::ApprovalRequest,
+    details: &[(&'static str, String)],
+) {
+    format_approval_fields_as_text(row);
+    for (title, text) in details {
+        row[*title] = json!(text);
+    }
+    row["approvers"] = json!(writ_model::ApprovalStep::describe_all(&request.steps()));
+    for key in hidden_approval_fields(request) {
+        row[*key] = Value::Null;
+    }
+}
+
+/// Returns the title and the JSON key of each field to print. A detail's key is its title.
+fn shown_fields(
+    request: &v1::ApprovalRequest,
+    details: &[(&'static str, String)],
+) -> Vec<(&'static str, &'static str)> {
     let reason_title = if request.has_statement() { "Why it is held" } else { "Reason" };
     let mut fields = FIELDS_BEFORE_IMPACT.to_vec();
     fields.extend(details.iter().map(|(title, _)| (*title, *title)));
     fields.push((reason_title, "reason"));
     fields.extend(FIELDS_AFTER_IMPACT);
-
-    print_object(settings.format, &fields, &row);
-    Ok(CommandOutcome::Done)
+    fields
 }
 
 /// Returns the parts of a configuration change, as pairs of a title and a text.
@@ -341,52 +355,16 @@ async fn print_request_status(
 
 /// Describes the status of a request in one sentence, with the next step if there is one.
 fn describe_status(approval: &v1::Approval) -> String {
-    let status = approval.status();
     let id = &approval.id;
-    let mut text = format!("{id} is {}", status_word(status));
-
-    let steps = approval.request.as_ref().map(v1::ApprovalRequest::steps).unwrap_or_default();
-    let quorum: u32 = steps.iter().map(|step| step.quorum).sum();
-    let votes = u32::try_from(approval.votes.len()).unwrap_or(u32::MAX);
-    let covered_sessions = approval.votes.last().map_or(0, |vote| vote.sessions);
-
-    let is_confirmed = approval.confirmed_at_micros > 0;
-    let is_config_change = approval.config_change().is_some();
-    let is_script = approval.request.as_ref().is_some_and(|request| request.script().is_some());
-
-    match status {
-        _ if approval.requested_access().is_some() => {
-            text = access::describe_access_state(approval)
+    let mut text = match approval.status() {
+        _ if approval.requested_access().is_some() => access::describe_access_state(approval),
+        v1::ApprovalStatus::Pending => describe_pending_status(approval),
+        v1::ApprovalStatus::Granted => describe_granted_status(approval),
+        v1::ApprovalStatus::Used if approval.config_change().is_some() => {
+            format!("{id} is approved, and the change was made")
         }
-        v1::ApprovalStatus::Pending if is_confirmed && votes == 0 => {
-            text = format!("{id} is confirmed, and now waits for approval");
-        }
-        // The request has enough votes but is still pending, so one of them no longer counts.
-        v1::ApprovalStatus::Pending if votes >= quorum => {
-            text.push_str(
-                ": an earlier approver is no longer eligible, so another approver is needed",
-            );
-        }
-        v1::ApprovalStatus::Pending => {
-            text.push_str(&format!(": {votes} of {quorum} votes"));
-            if steps.len() > 1 {
-                text.push_str(&format!("; it now waits for {}", approval.waits_for.join(" or ")));
-            }
-        }
-        v1::ApprovalStatus::Used if is_config_change => {
-            text = format!("{id} is approved, and the change was made");
-        }
-        v1::ApprovalStatus::Granted if is_config_change => {
-            text.push_str("; its author can now run the command again to get the secret");
-        }
-        v1::ApprovalStatus::Granted if is_script => {
-            text.push_str(&format!("; its requester can now start it: writ approvals run {id}"));
-        }
-        v1::ApprovalStatus::Granted if covered_sessions > 1 => {
-            text.push_str(&format!(" for {covered_sessions} sessions, once each"));
-        }
-        _ => {}
-    }
+        status => format!("{id} is {}", status_word(status)),
+    };
 
     // Sessions that a voter did not see are moved to a follow-up request.
     if !approval.follow_up.is_empty() {
@@ -399,40 +377,101 @@ fn describe_status(approval: &v1::Approval) -> String {
     text
 }
 
+/// Describes what a pending request still waits for.
+fn describe_pending_status(approval: &v1::Approval) -> String {
+    let id = &approval.id;
+    let status = status_word(approval.status());
+    let steps = approval.request.as_ref().map(v1::ApprovalRequest::steps).unwrap_or_default();
+    let quorum: u32 = steps.iter().map(|step| step.quorum).sum();
+    let votes = u32::try_from(approval.votes.len()).unwrap_or(u32::MAX);
+    let is_confirmed = approval.confirmed_at_micros > 0;
+
+    if is_confirmed && votes == 0 {
+        format!("{id} is confirmed, and now waits for approval")
+    } else if votes >= quorum {
+        // The request has enough votes but is still pending, so one of them no longer counts.
+        format!(
+            "{id} is {status}: an earlier approver is no longer eligible, so another approver is needed"
+        )
+    } else if steps.len() > 1 {
+        let approvers = approval.waits_for.join(" or ");
+        format!("{id} is {status}: {votes} of {quorum} votes; it now waits for {approvers}")
+    } else {
+        format!("{id} is {status}: {votes} of {quorum} votes")
+    }
+}
+
+/// Describes how a granted request can be used.
+fn describe_granted_status(approval: &v1::Approval) -> String {
+    let id = &approval.id;
+    let status = status_word(approval.status());
+    let is_script = approval.request.as_ref().is_some_and(|request| request.script().is_some());
+    let covered_sessions = approval.votes.last().map_or(0, |vote| vote.sessions);
+
+    if approval.config_change().is_some() {
+        format!("{id} is {status}; its author can now run the command again to get the secret")
+    } else if is_script {
+        format!("{id} is {status}; its requester can now start it: writ approvals run {id}")
+    } else if covered_sessions > 1 {
+        format!("{id} is {status} for {covered_sessions} sessions, once each")
+    } else {
+        format!("{id} is {status}")
+    }
+}
+
 /// Prints each change to an approval request, until the control plane ends the stream. Reconnects
 /// when the token expires.
 async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<CommandOutcome> {
-    // Both maps hold the latest version of a request, by its id.
-    let mut pending = HashMap::new();
     let mut already_printed = HashMap::new();
     loop {
-        let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
-        loop {
-            let Some(change) = changes.next().await else { return Ok(CommandOutcome::Done) };
-            let approval = match change {
-                Ok(approval) => approval,
-                // A stream ends with its token, which lasts only minutes with single sign-on.
-                Err(status) if status.code() == tonic::Code::Unauthenticated => break,
-                Err(status) => return Err(status.into()),
-            };
+        match watch_one_stream(settings, admin, already_printed).await? {
+            StreamEnd::Closed => return Ok(CommandOutcome::Done),
+            // The next stream starts with the pending requests, most of which have been printed.
+            StreamEnd::TokenExpired { pending } => already_printed = pending,
+        }
+        *admin = client::connect(settings).await?;
+    }
+}
 
-            // Skip a request that the previous stream has already delivered in the same state.
-            let printed_version = already_printed.remove(&approval.id);
-            if printed_version.as_ref() != Some(&approval) {
-                print_approval_update(settings, approval.clone());
-            }
+/// The reason why a stream of changes to approval requests has ended.
+enum StreamEnd {
+    /// The control plane has ended the stream.
+    Closed,
+    /// The token has expired. `pending` has the latest version of each pending request, by its id.
+    TokenExpired { pending: HashMap<String, v1::Approval> },
+}
 
-            if approval.status() == v1::ApprovalStatus::Pending {
-                pending.insert(approval.id.clone(), approval);
-            } else {
-                pending.remove(&approval.id);
+/// Prints the changes that one stream delivers. Skips a request if `already_printed` has it in the
+/// same state.
+async fn watch_one_stream(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    mut already_printed: HashMap<String, v1::Approval>,
+) -> Result<StreamEnd> {
+    let mut pending = HashMap::new();
+    let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
+    while let Some(change) = changes.next().await {
+        let approval = match change {
+            Ok(approval) => approval,
+            // A stream ends with its token, which lasts only minutes with single sign-on.
+            Err(status) if status.code() == tonic::Code::Unauthenticated => {
+                return Ok(StreamEnd::TokenExpired { pending });
             }
+            Err(status) => return Err(status.into()),
+        };
+
+        let printed_version = already_printed.remove(&approval.id);
+        if printed_version.as_ref() != Some(&approval) {
+            print_approval_update(settings, approval.clone());
         }
 
-        *admin = client::connect(settings).await?;
-        // The new stream starts with the pending requests, most of which have been printed.
-        already_printed = std::mem::take(&mut pending);
+        if approval.status() == v1::ApprovalStatus::Pending {
+            pending.insert(approval.id.clone(), approval);
+        } else {
+            pending.remove(&approval.id);
+        }
     }
+    Ok(StreamEnd::Closed)
 }
 
 fn print_approval_update(settings: &ClientSettings, approval: v1::Approval) {

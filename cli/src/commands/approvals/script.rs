@@ -102,17 +102,8 @@ async fn run_if_granted(
     let terms = request
         .script()
         .ok_or_else(|| Failure::usage(format!("{id} is not a request for a script")))?;
-
     if approval.status() != v1::ApprovalStatus::Granted {
-        let status = status_word(approval.status());
-        let text = match (approval.script_outcome(), approval.ended_reason.as_str()) {
-            (Some(outcome), _) => {
-                format!("{id} was already started, and runs only once. {outcome}")
-            }
-            (None, "") => format!("{id} is {status}"),
-            (None, reason) => format!("{id} is {status}: {reason}"),
-        };
-        print_result(settings.format, &text, &json!({ "id": id, "status": status }));
+        print_why_not_runnable(settings.format, approval);
         return Ok(CommandOutcome::No);
     }
 
@@ -130,8 +121,32 @@ async fn run_if_granted(
     };
     let last_update = send_script(settings, edge, database, &script, &mut on_step).await?;
 
-    // A script counts as interrupted if it is unknown whether it has committed.
-    let (status, text) = match last_update {
+    let (status, text) = describe_script_end(id, last_update);
+    let has_succeeded = status == "succeeded";
+    if settings.format == OutputFormat::Json {
+        print_json(&json!({ "id": id, "status": status, "outcome": text, "statements": steps }));
+    } else if has_succeeded {
+        say!("{text}");
+    }
+    if has_succeeded { Ok(CommandOutcome::Done) } else { Err(Failure::other(text)) }
+}
+
+/// Prints why the script of a request that is not granted cannot be started.
+fn print_why_not_runnable(format: OutputFormat, approval: &v1::Approval) {
+    let id = &approval.id;
+    let status = status_word(approval.status());
+    let text = match (approval.script_outcome(), approval.ended_reason.as_str()) {
+        (Some(outcome), _) => format!("{id} was already started, and runs only once. {outcome}"),
+        (None, "") => format!("{id} is {status}"),
+        (None, reason) => format!("{id} is {status}: {reason}"),
+    };
+    print_result(format, &text, &json!({ "id": id, "status": status }));
+}
+
+/// Returns the status of the script `id` after its last update, and a text for the user. A script
+/// counts as interrupted if it is unknown whether it has committed.
+fn describe_script_end(id: &str, last_update: Option<Update>) -> (&'static str, String) {
+    match last_update {
         Some(Update::Result(result)) => ("succeeded", result.command),
         Some(Update::Error(error)) if error.is_outcome_unknown => {
             ("interrupted", describe_error(&error))
@@ -143,15 +158,7 @@ async fn run_if_granted(
                 "the connection to the edge was lost; for the outcome: writ approvals show {id}"
             ),
         ),
-    };
-
-    let has_succeeded = status == "succeeded";
-    if settings.format == OutputFormat::Json {
-        print_json(&json!({ "id": id, "status": status, "outcome": text, "statements": steps }));
-    } else if has_succeeded {
-        say!("{text}");
     }
-    if has_succeeded { Ok(CommandOutcome::Done) } else { Err(Failure::other(text)) }
 }
 
 /// Sends a script to an edge. Returns the last update, or `None` if the connection ended before it.

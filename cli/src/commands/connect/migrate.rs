@@ -145,14 +145,12 @@ impl OwnRequest {
 /// migration tool with the approved access.
 pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result<CommandOutcome> {
     let deployment = deployment_from_args(args)?;
-    let deployment_json = serde_json::to_string(&deployment).unwrap_or_default();
 
     let mut admin = client::connect(settings).await?;
     let entry = client::find_database(&mut admin, &args.database).await?;
     let engine = client::engine_of(&entry)?;
     let edge = edge_for_engine(args.edge.as_deref(), engine);
-    let v1::Database { environment, name: database, .. } = entry;
-    let reference = qualified_name(&environment, &database);
+    let reference = qualified_name(&entry.environment, &entry.name);
 
     // Check the edge first, so that nobody is asked to approve a run that cannot connect.
     if let Some(edge) = edge {
@@ -161,55 +159,76 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
         find_fastest_edge(settings, &reference).await?;
     }
 
-    // Request the approval. The run key is the secret that lets this process use it.
-    let run_key = rand::random::<[u8; 32]>().to_vec();
-    let request = v1::RequestDeploymentRequest {
-        environment,
-        database,
-        reason: args.reason.clone(),
-        deployment_json,
-        run_key: run_key.clone(),
-    };
-    let approval = admin.request_deployment(request).await?.into_inner();
-    announce::print_pending_request(&approval);
-
-    // Wait for the decision. A stop signal withdraws the request.
-    let mut own_request = OwnRequest { admin, id: approval.id, run_key };
-    let token = tokio::select! {
-        token = own_request.wait_for_deployment_token() => token?,
-        _ = planes::wait_for_stop_signal() => {
-            own_request.renew_lease_or_end_deployment("the requester withdrew it").await?;
-            return Err(Failure::other(format!("{} is withdrawn", own_request.id)));
-        }
-    };
+    let mut own_request = request_deployment(admin, entry, &deployment, &args.reason).await?;
+    let token = wait_for_token_or_withdraw(&mut own_request).await?;
     let duration = DurationMs(args.duration_ms).describe();
     print_note(&format!(
         "writ: approved; the command has the owner's access to {reference} for up to {duration}"
     ));
 
-    // Run the tool. A failure is returned only after the deployment has been ended below.
-    let mut used_edge = None;
-    let status = match EdgeRoute::for_deployment(settings, &reference, engine, edge, token).await {
-        Ok(route) => {
-            let route = Arc::new(route);
-            let was_used = Arc::new(AtomicBool::new(false));
-            let status =
-                run_migration_tool(&mut own_request, route.clone(), args, was_used.clone()).await;
-            if was_used.load(Ordering::Relaxed) {
-                used_edge = Some(route.current_edge());
-            }
-            status
-        }
-        Err(failure) => Err(failure),
+    // A failure is returned only after the deployment has been ended.
+    let route = EdgeRoute::for_deployment(settings, &reference, engine, edge, token).await;
+    let (status, used_edge) = match route {
+        Ok(route) => run_tool_through_edge(&mut own_request, route, args).await,
+        Err(failure) => (Err(failure), None),
+    };
+    finish_deployment(&mut own_request, &describe_tool_outcome(&status), used_edge).await;
+    exit_with_status(settings, status?).await
+}
+
+/// Requests the approval of `deployment` in the database `entry`, and prints the pending request.
+async fn request_deployment(
+    mut admin: AdminClient,
+    entry: v1::Database,
+    deployment: &RequestedDeployment,
+    reason: &str,
+) -> Result<OwnRequest> {
+    // The run key is the secret that lets this process use the approval.
+    let run_key = rand::random::<[u8; 32]>().to_vec();
+    let request = v1::RequestDeploymentRequest {
+        environment: entry.environment,
+        database: entry.name,
+        reason: reason.to_owned(),
+        deployment_json: serde_json::to_string(deployment).unwrap_or_default(),
+        run_key: run_key.clone(),
     };
 
-    let outcome = match &status {
+    let approval = admin.request_deployment(request).await?.into_inner();
+    announce::print_pending_request(&approval);
+    Ok(OwnRequest { admin, id: approval.id, run_key })
+}
+
+/// Waits for the approval, and returns the deployment's token. A stop signal withdraws the request.
+async fn wait_for_token_or_withdraw(own_request: &mut OwnRequest) -> Result<String> {
+    tokio::select! {
+        token = own_request.wait_for_deployment_token() => token,
+        _ = planes::wait_for_stop_signal() => {
+            own_request.renew_lease_or_end_deployment("the requester withdrew it").await?;
+            Err(Failure::other(format!("{} is withdrawn", own_request.id)))
+        }
+    }
+}
+
+/// Runs the migration tool. Returns its status, and the address of the edge if the tool connected.
+async fn run_tool_through_edge(
+    own_request: &mut OwnRequest,
+    route: EdgeRoute,
+    args: &MigrateArgs,
+) -> (Result<ExitStatus>, Option<String>) {
+    let route = Arc::new(route);
+    let was_used = Arc::new(AtomicBool::new(false));
+    let status = run_migration_tool(own_request, route.clone(), args, was_used.clone()).await;
+    let used_edge = was_used.load(Ordering::Relaxed).then(|| route.current_edge());
+    (status, used_edge)
+}
+
+/// Describes how the migration tool ended, as the outcome of its deployment.
+fn describe_tool_outcome(status: &Result<ExitStatus>) -> String {
+    match status {
         Ok(status) if status.success() => COMMAND_SUCCEEDED.to_owned(),
         Ok(status) => format!("{COMMAND_FAILED} ({status})"),
         Err(failure) => failure.to_string().trim_start_matches(ENDED_EARLY_PREFIX).to_owned(),
-    };
-    finish_deployment(&mut own_request, &outcome, used_edge).await;
-    exit_with_status(settings, status?).await
+    }
 }
 
 const ENDED_EARLY_PREFIX: &str = "the deployment ended before the command did: ";

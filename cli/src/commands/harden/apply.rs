@@ -99,20 +99,9 @@ pub(super) async fn apply_script(
         )));
     }
 
-    // The password files are written to `dir`, and the entry names them with `prefix`. A name
-    // without a prefix works on every edge, wherever its credentials_dir is.
-    let (dir, prefix) = if let Some(given_dir) = options.credentials_dir {
-        (given_dir, PathBuf::new())
-    } else if let Some(main_dir) = main_password_dir(&entry) {
-        (main_dir.to_owned(), main_dir.to_owned())
-    } else {
-        (layout::credentials_dir(), PathBuf::new())
-    };
-    let absolute_dir = std::path::absolute(dir)
-        .map_err(|error| Failure::usage(format!("--credentials-dir: {error}")))?;
-
+    let (password_dir, prefix) = choose_password_dir(&entry, options.credentials_dir)?;
     let new_entry = entry_with_limited_roles(entry, roles, &prefix);
-    create_roles(&new_entry, absolute_dir, script, options.administrator).await?;
+    create_roles(&new_entry, password_dir, script, options.administrator).await?;
 
     // The roles exist now, so the edges can switch to them.
     let mut admin = client::connect(settings).await?;
@@ -126,17 +115,41 @@ pub(super) async fn apply_script(
 
     let has_new_role = roles.iter().any(|role| !role.is_in_use);
     if has_new_role {
-        print_note(
-            "If a writ.yaml lists this database, add these lines there, or `writ apply` removes the roles:",
-        );
-        if let Some(login) = &new_entry.restricted {
-            print_note(&format!("  restricted: {}", login_as_yaml(login)));
-        }
-        if let Some(login) = &new_entry.writer {
-            print_note(&format!("  writer: {}", login_as_yaml(login)));
-        }
+        print_manifest_lines(&new_entry);
     }
     Ok(())
+}
+
+/// Returns the absolute directory for the new password files, and the prefix with which the entry
+/// names them. A name without a prefix works on every edge, wherever its credentials_dir is.
+fn choose_password_dir(
+    entry: &v1::Database,
+    given_dir: Option<PathBuf>,
+) -> Result<(PathBuf, PathBuf)> {
+    let (dir, prefix) = if let Some(given_dir) = given_dir {
+        (given_dir, PathBuf::new())
+    } else if let Some(main_dir) = main_password_dir(entry) {
+        (main_dir.to_owned(), main_dir.to_owned())
+    } else {
+        (layout::credentials_dir(), PathBuf::new())
+    };
+
+    let absolute_dir = std::path::absolute(dir)
+        .map_err(|error| Failure::usage(format!("--credentials-dir: {error}")))?;
+    Ok((absolute_dir, prefix))
+}
+
+/// Prints the lines that add the limited logins of `entry` to a `writ.yaml`.
+fn print_manifest_lines(entry: &v1::Database) {
+    print_note(
+        "If a writ.yaml lists this database, add these lines there, or `writ apply` removes the roles:",
+    );
+    if let Some(login) = &entry.restricted {
+        print_note(&format!("  restricted: {}", login_as_yaml(login)));
+    }
+    if let Some(login) = &entry.writer {
+        print_note(&format!("  writer: {}", login_as_yaml(login)));
+    }
 }
 
 /// Returns the directory of the main login's password file, if `entry` gives an absolute path.
@@ -161,15 +174,7 @@ async fn create_roles(
     let mut logins: Vec<&LimitedLogin> = Vec::new();
     logins.extend(database.restricted.as_deref());
     logins.extend(database.writer.as_deref());
-
-    // A role whose password is in a file needs that file before the script runs.
-    let mut created_files = Vec::new();
-    for login in &logins {
-        if let CredentialRef::File(name) = &login.credential {
-            let new_file = ensure_password_file(&dir, name)?;
-            created_files.extend(new_file);
-        }
-    }
+    let created_files = create_missing_password_files(&dir, &logins)?;
 
     // Without a named administrator, the script runs as the edge's main login.
     let admin = match administrator {
@@ -179,36 +184,49 @@ async fn create_roles(
         }
         None => database.clone(),
     };
-
-    // An administrator chose the host and the secret, so the edge's allow lists apply here too.
-    let lists: crate::planes::CredentialLists = crate::planes::load_given_or_default_path(None)?;
-    let allowed = CredentialAllowList::new(lists.credential_sources, &lists.credential_hosts)
-        .map_err(|error| Failure::usage(error.to_string()))?;
-    let config = CredentialsConfig { dir, vault: vault_cli_config(), allowed };
-    let credentials =
-        CredentialSources::new(config).map_err(|error| Failure::usage(error.to_string()))?;
+    let credentials = open_credential_sources(dir)?;
 
     let hardener = engines::commands_for(database.engine).harden;
     let setup = RoleSetup { script, admin: &admin, credentials: &credentials, logins: &logins };
-    match hardener.run_script(&setup).await {
-        Ok(()) => {}
-        Err(RoleSetupError::NotPermitted(reason)) => {
+    hardener.run_script(&setup).await.map_err(|error| match error {
+        RoleSetupError::NotPermitted(reason) => {
             let privileges = hardener.required_privileges();
-            return Err(Failure::other(format!(
+            Failure::other(format!(
                 "{} may not set up the roles: {reason}. Name a role that may {privileges}: \
                  WRIT_CREDENTIAL_ADMIN=PASSWORD writ databases harden {} --apply --admin-username ROLE --admin-password-variable WRIT_CREDENTIAL_ADMIN",
                 admin.username, database.name
-            )));
+            ))
         }
-        Err(RoleSetupError::Failed(reason)) => {
-            return Err(Failure::other(format!("the roles were not set up: {reason}")));
+        RoleSetupError::Failed(reason) => {
+            Failure::other(format!("the roles were not set up: {reason}"))
         }
-    }
+    })?;
 
     for path in created_files {
         print_note(&format!("wrote {}; copy it to the environment's other edges", path.display()));
     }
     Ok(())
+}
+
+/// Creates each password file that `logins` name and `dir` lacks, and returns the new paths.
+fn create_missing_password_files(dir: &Path, logins: &[&LimitedLogin]) -> Result<Vec<PathBuf>> {
+    let mut created_files = Vec::new();
+    for login in logins {
+        if let CredentialRef::File(name) = &login.credential {
+            created_files.extend(ensure_password_file(dir, name)?);
+        }
+    }
+    Ok(created_files)
+}
+
+/// Opens the sources of database passwords, with `dir` as the directory of the password files.
+fn open_credential_sources(dir: PathBuf) -> Result<CredentialSources> {
+    // An administrator chose the host and the secret, so the edge's allow lists apply here too.
+    let lists: crate::planes::CredentialLists = crate::planes::load_given_or_default_path(None)?;
+    let allowed = CredentialAllowList::new(lists.credential_sources, &lists.credential_hosts)
+        .map_err(|error| Failure::usage(error.to_string()))?;
+    let config = CredentialsConfig { dir, vault: vault_cli_config(), allowed };
+    CredentialSources::new(config).map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Returns a login as `writ.yaml` declares it.

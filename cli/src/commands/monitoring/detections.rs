@@ -183,29 +183,15 @@ async fn test(
 
     let client = audit::connect_and_warn_if_restricted(settings, lake).await?;
     let reader = LakeReader::new(client);
-
-    // Find the indexes of the first and the last record in the period.
-    let seconds = since.0 / 1_000;
-    let in_period =
-        format!("FROM records WHERE received_at > now() - INTERVAL '{seconds} seconds'");
-    let first_query = format!("SELECT min(lake_index) {in_period}");
-    let last_query = format!("SELECT max(lake_index) {in_period}");
-    let failed = |LakeError(error)| Failure::other(error);
-    let first = reader.query_number(&first_query).await.map_err(failed)?;
-    let last = reader.query_number(&last_query).await.map_err(failed)?;
-    let (Some(first), Some(last)) = (first, last) else {
-        return Err(Failure::other("there are no records in that period; choose a longer --since"));
-    };
+    let (first, last) = find_record_range(&reader, since).await?;
 
     let started = std::time::Instant::now();
-    let findings = match reader.run_rule(&rule, &(first..=last), Timestamp(now_micros())).await {
-        Ok(findings) => findings,
-        Err(error) => {
-            let has_too_many_rows = matches!(error, RunError::TooManyRows);
-            let hint = if has_too_many_rows { ", or choose a shorter --since" } else { "" };
-            return Err(Failure::other(format!("the rule {} failed: {error}{hint}", rule.name)));
-        }
-    };
+    let result = reader.run_rule(&rule, &(first..=last), Timestamp(now_micros())).await;
+    let findings = result.map_err(|error| {
+        let has_too_many_rows = matches!(error, RunError::TooManyRows);
+        let hint = if has_too_many_rows { ", or choose a shorter --since" } else { "" };
+        Failure::other(format!("the rule {} failed: {error}{hint}", rule.name))
+    })?;
 
     let columns = [("LAST SEEN", "last_seen_at"), ("TIMES", "count"), ("WHAT HAPPENED", "summary")];
     let rows: Vec<Value> = findings.iter().map(finding_to_json).collect();
@@ -219,6 +205,22 @@ async fn test(
     }
 
     Ok(())
+}
+
+/// Returns the lake indexes of the first and the last record that arrived in the last `since`.
+async fn find_record_range(reader: &LakeReader, since: DurationMs) -> Result<(u64, u64)> {
+    let seconds = since.0 / 1_000;
+    let in_period =
+        format!("FROM records WHERE received_at > now() - INTERVAL '{seconds} seconds'");
+    let first_query = format!("SELECT min(lake_index) {in_period}");
+    let last_query = format!("SELECT max(lake_index) {in_period}");
+
+    let failed = |LakeError(error)| Failure::other(error);
+    let first = reader.query_number(&first_query).await.map_err(failed)?;
+    let last = reader.query_number(&last_query).await.map_err(failed)?;
+    first.zip(last).ok_or_else(|| {
+        Failure::other("there are no records in that period; choose a longer --since")
+    })
 }
 
 fn finding_to_json(finding: &Finding) -> Value {

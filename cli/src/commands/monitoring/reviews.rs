@@ -153,27 +153,38 @@ async fn decide(
     }
 
     // The decisions that were made are printed even if a later one failed.
-    let mut items = fetch_all(client).await.map(|reply| reply.items).unwrap_or_default();
-    items.retain(|item| item.group == group && decided_members.contains(&item.principal));
-    if items.is_empty() {
-        return result;
-    }
-
-    let mut sentences = Vec::new();
-    for v1::ReviewItem { principal, provider, provider_group, status, .. } in &items {
-        let sentence = match status.as_str() {
-            "kept" => format!("{principal} stays in {group}."),
-            "awaiting_provider" => format!(
-                "{principal} is still in {group}. Remove the user from {provider_group} at {provider}; the review stays open until then."
-            ),
-            _ => format!("{principal} is removed from {group}."),
-        };
-        sentences.push(sentence);
-    }
-
-    let value: Value = items.iter().map(item_to_json).collect();
-    print_result(settings.format, &sentences.join("\n"), &value);
+    print_decisions(settings.format, client, &group, &decided_members).await;
     result
+}
+
+/// Prints the current review state of the `members` of `group`, if it can be fetched.
+async fn print_decisions(
+    format: OutputFormat,
+    client: &mut MonitoringClient,
+    group: &str,
+    members: &[String],
+) {
+    let mut items = fetch_all(client).await.map(|reply| reply.items).unwrap_or_default();
+    items.retain(|item| item.group == group && members.contains(&item.principal));
+    if items.is_empty() {
+        return;
+    }
+
+    let sentences: Vec<String> = items.iter().map(describe_decision).collect();
+    let value: Value = items.iter().map(item_to_json).collect();
+    print_result(format, &sentences.join("\n"), &value);
+}
+
+/// Describes the effect of the decision on one membership.
+fn describe_decision(item: &v1::ReviewItem) -> String {
+    let v1::ReviewItem { principal, group, provider, provider_group, status, .. } = item;
+    match status.as_str() {
+        "kept" => format!("{principal} stays in {group}."),
+        "awaiting_provider" => format!(
+            "{principal} is still in {group}. Remove the user from {provider_group} at {provider}; the review stays open until then."
+        ),
+        _ => format!("{principal} is removed from {group}."),
+    }
 }
 
 /// Applies the options in `args` to the review settings, and prints the settings in force.

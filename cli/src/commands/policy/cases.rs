@@ -91,73 +91,61 @@ impl CaseContext {
             .map_err(|_| format!("invalid time {time_text}; write it as {DEFAULT_TIME}"))?;
         let unix_seconds = time.unix_timestamp();
 
-        // Only an agent has a delegation, and agents have their own channels.
+        // Only an agent has a delegation.
         let delegation = default_agent_delegation(actor);
         let is_agent = delegation.is_some();
-        let channel = match self.channel.as_deref() {
-            None | Some("native") => SessionChannel::Native,
-            Some("query") if is_agent => SessionChannel::Query,
-            Some("propose_change") if is_agent => SessionChannel::ProposeChange,
-            Some("console") if !is_agent => SessionChannel::Console,
-            Some(_) if is_agent => {
-                return Err("an agent's channel must be native, query or propose_change".to_owned());
-            }
-            Some(_) => {
-                return Err(
-                    "the channel of a user or a service must be native or console".to_owned()
-                );
-            }
-        };
-
-        let mut delegated = None;
-        if let Some(defaults) = delegation {
-            let has_read = self.has_read.clone();
-            delegated = Some(DelegatedContext { has_read, ..defaults }.into());
-        } else if !self.has_read.is_empty() {
+        let channel = if is_agent { self.agent_channel()? } else { self.user_channel()? };
+        if !is_agent && !self.has_read.is_empty() {
             return Err("has_read applies only to an agent".to_owned());
         }
+        let delegated = delegation
+            .map(|defaults| DelegatedContext { has_read: self.has_read.clone(), ..defaults });
 
         // A case that lists authentication methods (`amr`) logs in at the time of its statement.
-        let mut authentication = None;
-        if !self.amr.is_empty() {
-            let login = AuthenticationFacts {
-                auth_time: unix_seconds,
-                acr: String::new(),
-                amr: self.amr.clone(),
-            };
-            authentication = Some(login.into());
-        }
+        let login = (!self.amr.is_empty()).then(|| AuthenticationFacts {
+            auth_time: unix_seconds,
+            acr: String::new(),
+            amr: self.amr.clone(),
+        });
 
         let unix_micros = unix_seconds * 1_000_000;
         Ok(RequestContext {
             channel,
             client_address: self.client,
             application_name: self.application.clone(),
-            authentication,
-            delegated,
+            authentication: login.map(Into::into),
+            delegated: delegated.map(Into::into),
             rows_expected: self.rows_expected,
             ..RequestContext::at_time(Timestamp(unix_micros))
         })
+    }
+
+    /// Parses the channel of a case whose principal is an agent.
+    fn agent_channel(&self) -> std::result::Result<SessionChannel, String> {
+        match self.channel.as_deref() {
+            None | Some("native") => Ok(SessionChannel::Native),
+            Some("query") => Ok(SessionChannel::Query),
+            Some("propose_change") => Ok(SessionChannel::ProposeChange),
+            Some(_) => Err("an agent's channel must be native, query or propose_change".to_owned()),
+        }
+    }
+
+    /// Parses the channel of a case whose principal is a user or a service.
+    fn user_channel(&self) -> std::result::Result<SessionChannel, String> {
+        match self.channel.as_deref() {
+            None | Some("native") => Ok(SessionChannel::Native),
+            Some("console") => Ok(SessionChannel::Console),
+            Some(_) => {
+                Err("the channel of a user or a service must be native or console".to_owned())
+            }
+        }
     }
 }
 
 impl PolicyCase {
     /// Compares the actual decision with the expected one. The error describes the first mismatch.
     fn check_expectation(&self, actual: &ExplainedStatement) -> std::result::Result<(), String> {
-        // A typo in the SQL or an outdated snapshot would otherwise pass as an expected refusal.
-        let is_function_undefined = actual.outcome.sqlstate == sqlstate::UNDEFINED_FUNCTION;
-        for reason in &actual.outcome.facts.opaque {
-            match reason {
-                OpaqueReason::UnknownRelation(name) | OpaqueReason::UnknownColumn(name) => {
-                    return Err(not_in_snapshot_message(name));
-                }
-                OpaqueReason::UntrustedFunction(name) if is_function_undefined => {
-                    return Err(not_in_snapshot_message(name));
-                }
-                OpaqueReason::Syntax(error) => return Err(format!("the SQL is invalid: {error}")),
-                _ => {}
-            }
-        }
+        check_sql_fits_snapshot(actual)?;
 
         let expected = format!("{:?}", self.expect).to_lowercase();
         let decision = actual.decision();
@@ -181,19 +169,7 @@ impl PolicyCase {
             return Err(format!("expected the rule {rule}, got {}", rules.join(", ")));
         }
         if let Some(listed) = &self.masked {
-            // A case may leave out the leading parts of a column's name.
-            let is_same =
-                |short: &str, full: &str| full == short || full.ends_with(&format!(".{short}"));
-            let are_all_masked =
-                listed.iter().all(|short| masked.iter().any(|full| is_same(short, full)));
-            let are_all_listed =
-                masked.iter().all(|full| listed.iter().any(|short| is_same(short, full)));
-
-            if !are_all_masked || !are_all_listed {
-                let listed_names = listed.join(", ");
-                let masked_names = masked.join(", ");
-                return Err(format!("expected masks on [{listed_names}], got [{masked_names}]"));
-            }
+            check_masked_columns(listed, &masked)?;
         }
         Ok(())
     }
@@ -218,31 +194,11 @@ fn run_test_file(
     policies: &Policies,
     snapshots: &[SchemaSnapshot],
 ) -> Result<Vec<CaseResult>> {
-    let invalid_file = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
-    let text = files::read_text(path)?;
-    let test_file: PolicyTestFile = crate::apply::parse_yaml(&text).map_err(invalid_file)?;
-    if test_file.cases.is_empty() {
-        return Err(invalid_file("the file has no cases".to_owned()));
-    }
-
+    let test_file = read_test_file(path)?;
     let snapshot_index = snapshot::index_by_database_name(snapshots, &test_file.database)?;
     let snapshot = &snapshots[snapshot_index];
     let database = SnapshotDatabase::new(snapshot);
-
-    // A principal that the file defines replaces the snapshot's principal with the same ID.
-    let mut principals = snapshot.principals();
-    for (id, TestPrincipal { groups, on_behalf_of }) in test_file.principals {
-        let principal = Principal {
-            id: id.clone(),
-            display_name: Default::default(),
-            groups,
-            on_behalf_of,
-            disabled: Default::default(),
-            token_generation: Default::default(),
-            temporary: Default::default(),
-        };
-        principals.insert(id, principal);
-    }
+    let principals = merge_principals(snapshot, test_file.principals);
 
     // Cases with the same principal and context share their masks, which are evaluated once.
     let mut mask_cache: HashMap<(PrincipalId, CaseContext), SessionMasks> = HashMap::new();
@@ -269,6 +225,72 @@ fn run_test_file(
         results.push(CaseResult { file: path.display().to_string(), name, failure });
     }
     Ok(results)
+}
+
+/// Reads a test file. Fails if it has no cases.
+fn read_test_file(path: &Path) -> Result<PolicyTestFile> {
+    let invalid_file = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
+    let text = files::read_text(path)?;
+    let test_file: PolicyTestFile = crate::apply::parse_yaml(&text).map_err(invalid_file)?;
+    if test_file.cases.is_empty() {
+        return Err(invalid_file("the file has no cases".to_owned()));
+    }
+    Ok(test_file)
+}
+
+/// Returns the principals of the snapshot and of a test file. If both define an ID, the file wins.
+fn merge_principals(
+    snapshot: &SchemaSnapshot,
+    from_file: BTreeMap<PrincipalId, TestPrincipal>,
+) -> BTreeMap<PrincipalId, Principal> {
+    let mut principals = snapshot.principals();
+    for (id, TestPrincipal { groups, on_behalf_of }) in from_file {
+        let principal = Principal {
+            id: id.clone(),
+            display_name: Default::default(),
+            groups,
+            on_behalf_of,
+            disabled: Default::default(),
+            token_generation: Default::default(),
+            temporary: Default::default(),
+        };
+        principals.insert(id, principal);
+    }
+    principals
+}
+
+/// Fails if the statement is invalid, or names an object that the snapshot lacks. A typo in the SQL
+/// or an outdated snapshot would otherwise pass as an expected refusal.
+fn check_sql_fits_snapshot(actual: &ExplainedStatement) -> std::result::Result<(), String> {
+    let is_function_undefined = actual.outcome.sqlstate == sqlstate::UNDEFINED_FUNCTION;
+    for reason in &actual.outcome.facts.opaque {
+        match reason {
+            OpaqueReason::UnknownRelation(name) | OpaqueReason::UnknownColumn(name) => {
+                return Err(not_in_snapshot_message(name));
+            }
+            OpaqueReason::UntrustedFunction(name) if is_function_undefined => {
+                return Err(not_in_snapshot_message(name));
+            }
+            OpaqueReason::Syntax(error) => return Err(format!("the SQL is invalid: {error}")),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Fails unless the columns that a case has `listed` are exactly those that are `masked`.
+fn check_masked_columns(listed: &[String], masked: &[&str]) -> std::result::Result<(), String> {
+    // A case may leave out the leading parts of a column's name.
+    let is_same = |short: &str, full: &str| full == short || full.ends_with(&format!(".{short}"));
+    let are_all_masked = listed.iter().all(|short| masked.iter().any(|full| is_same(short, full)));
+    let are_all_listed = masked.iter().all(|full| listed.iter().any(|short| is_same(short, full)));
+    if are_all_masked && are_all_listed {
+        return Ok(());
+    }
+
+    let listed_names = listed.join(", ");
+    let masked_names = masked.join(", ");
+    Err(format!("expected masks on [{listed_names}], got [{masked_names}]"))
 }
 
 /// Runs `writ policy test` on the test files, policies and snapshots in `dir`.

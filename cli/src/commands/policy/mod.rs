@@ -92,26 +92,44 @@ async fn check(
         }
     }
 
-    for warning in &warnings {
-        print_note(&format!("warning: {warning}"));
-    }
+    let report = CheckReport { file_count: all_files.len(), problems, warnings, names_checked };
+    report.print(settings.format);
+    Ok(if report.problems.is_empty() { CommandOutcome::Done } else { CommandOutcome::No })
+}
 
-    let is_valid = problems.is_empty();
-    let problem_text = problems.join("\n");
-    let value = json!({
-        "ok": is_valid,
-        "files": all_files.len(),
-        "problem": problem_text,
-        "warnings": warnings,
-        "names_checked": names_checked,
-    });
-    let text = if is_valid {
-        format!("{} policy files compile, including the default pack", all_files.len())
-    } else {
-        problem_text
-    };
-    print_result(settings.format, &text, &value);
-    Ok(if is_valid { CommandOutcome::Done } else { CommandOutcome::No })
+/// The result of `writ policy check`.
+struct CheckReport {
+    /// The number of policy files, including those of the default pack.
+    file_count: usize,
+    problems: Vec<String>,
+    warnings: Vec<String>,
+    /// False if the lookup of the names failed.
+    names_checked: bool,
+}
+
+impl CheckReport {
+    /// Prints the warnings, and then the problems or a confirmation.
+    fn print(&self, format: OutputFormat) {
+        for warning in &self.warnings {
+            print_note(&format!("warning: {warning}"));
+        }
+
+        let is_valid = self.problems.is_empty();
+        let problem_text = self.problems.join("\n");
+        let value = json!({
+            "ok": is_valid,
+            "files": self.file_count,
+            "problem": problem_text,
+            "warnings": self.warnings,
+            "names_checked": self.names_checked,
+        });
+        let text = if is_valid {
+            format!("{} policy files compile, including the default pack", self.file_count)
+        } else {
+            problem_text
+        };
+        print_result(format, &text, &value);
+    }
 }
 
 /// Returns a message for each unknown name in `files`. The known names come from `snapshots`, or

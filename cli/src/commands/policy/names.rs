@@ -191,30 +191,40 @@ pub(super) async fn find_unknown_names_online(
         known_names.add_database(database, &[]);
     }
 
-    // Read a database's schema only if it may define a name that is still unknown.
     for database in &databases {
-        let name = database.name.as_str();
-        let classified_kinds = [Kind::ColumnOfAnyDatabase, Kind::Tag, Kind::TagPattern];
-        let unknown = known_names.unknown_references(files);
-        if may_define_any(name, &unknown, &classified_kinds) {
-            let classifications = installation::fetch_classifications(admin, database).await?;
-            known_names.add_database(database, &classifications);
-        }
+        add_schema_names_if_needed(settings, admin, database, files, &mut known_names).await?;
+    }
+    Ok(known_names.unknown_name_messages(files))
+}
 
-        // Only an edge knows views and functions, so they need its catalog.
-        let still_unknown = known_names.unknown_references(files);
-        if may_define_any(name, &still_unknown, &[Kind::ColumnOfAnyDatabase]) {
-            match installation::fetch_catalog(settings, database).await {
-                Ok(catalog) => known_names.add_catalog(database, &catalog),
-                Err(failure) => print_note(&format!(
-                    "note: the views and functions of {} are not known: {failure}",
-                    database.name
-                )),
-            }
-        }
+/// Adds the names in the schema of `database`, if it may define one that is still unknown.
+async fn add_schema_names_if_needed(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    database: &DatabaseProfile,
+    files: &[PolicyFile],
+    known_names: &mut KnownNames,
+) -> Result<()> {
+    let name = database.name.as_str();
+    let classified_kinds = [Kind::ColumnOfAnyDatabase, Kind::Tag, Kind::TagPattern];
+    let unknown = known_names.unknown_references(files);
+    if may_define_any(name, &unknown, &classified_kinds) {
+        let classifications = installation::fetch_classifications(admin, database).await?;
+        known_names.add_database(database, &classifications);
     }
 
-    Ok(known_names.unknown_name_messages(files))
+    // Only an edge knows views and functions, so they need its catalog.
+    let still_unknown = known_names.unknown_references(files);
+    if may_define_any(name, &still_unknown, &[Kind::ColumnOfAnyDatabase]) {
+        match installation::fetch_catalog(settings, database).await {
+            Ok(catalog) => known_names.add_catalog(database, &catalog),
+            Err(failure) => print_note(&format!(
+                "note: the views and functions of {} are not known: {failure}",
+                database.name
+            )),
+        }
+    }
+    Ok(())
 }
 
 /// Returns true if one of `references` names something in `database`, or is of one of `kinds`.

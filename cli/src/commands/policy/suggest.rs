@@ -70,42 +70,49 @@ impl SuggestedRule {
         }
     }
 
-    /// Returns the rule in Cedar, whose strings are written as Rust's `Debug` writes them.
+    /// Returns the rule in Cedar, below a comment that shows the reviewer what it is for.
     fn to_cedar(&self, service: &PrincipalId, key: &RuleKey) -> String {
         const EXAMPLES_MAX: usize = 3;
-        let RuleKey { environment, database, permission } = key;
 
-        // The rule permits either calls of one function, or statements without an approval.
-        let mut conditions = vec![format!("context.environment == {environment:?}")];
-        let mut annotation = String::new();
-        let mut warning = "";
-        let (name, action, resource) = match permission {
-            SuggestedPermission::Call(function) => {
-                warning = "// Masks do not apply inside the function.\n";
-                ("call".to_owned(), "Call", format!("== Function::{function:?}"))
-            }
-            SuggestedPermission::Exemption { holds, kinds } => {
-                annotation = format!("@exempt_from({holds:?})\n");
-                conditions.extend(self.exemption_conditions());
-                (kinds.join("-"), "WithoutApproval", format!("in Database::{database:?}"))
-            }
-        };
-
-        let service_name = service.name();
-        let condition = conditions.join(" &&\n  ");
-        let body = format!(
-            "{annotation}permit (principal == Service::{service_name:?}, action == Action::{action:?}, resource {resource})\nwhen {{\n  {condition}\n}};"
-        );
-
-        // A comment above the rule shows the reviewer some of the statements that it is for.
         let count = pluralize(self.count, "statement");
         let mut comment = format!("// {count}, such as:\n");
         for sql in self.examples.iter().take(EXAMPLES_MAX) {
             comment += &format!("//   {sql}\n");
         }
 
+        let (name, warning) = match &key.permission {
+            SuggestedPermission::Call(_) => {
+                ("call".to_owned(), "// Masks do not apply inside the function.\n")
+            }
+            SuggestedPermission::Exemption { kinds, .. } => (kinds.join("-"), ""),
+        };
+        let body = self.cedar_body(service, key);
         let id = format!("observed.{name}.{}", short_digest(&body));
         format!("{comment}{warning}@id({id:?})\n{body}")
+    }
+
+    /// Returns the rule without its ID. Cedar's strings are written as Rust's `Debug` writes them.
+    fn cedar_body(&self, service: &PrincipalId, key: &RuleKey) -> String {
+        let RuleKey { environment, database, permission } = key;
+
+        // The rule permits either calls of one function, or statements without an approval.
+        let mut conditions = vec![format!("context.environment == {environment:?}")];
+        let (annotation, action, resource) = match permission {
+            SuggestedPermission::Call(function) => {
+                (String::new(), "Call", format!("== Function::{function:?}"))
+            }
+            SuggestedPermission::Exemption { holds, .. } => {
+                conditions.extend(self.exemption_conditions());
+                let annotation = format!("@exempt_from({holds:?})\n");
+                (annotation, "WithoutApproval", format!("in Database::{database:?}"))
+            }
+        };
+
+        let service_name = service.name();
+        let condition = conditions.join(" &&\n  ");
+        format!(
+            "{annotation}permit (principal == Service::{service_name:?}, action == Action::{action:?}, resource {resource})\nwhen {{\n  {condition}\n}};"
+        )
     }
 
     /// Returns the Cedar conditions that limit an exemption to statements like the observed ones.
@@ -181,26 +188,25 @@ fn suggest_rules(
 
     // A service that creates schemas, such as one per tenant, will use schemas that do not exist
     // yet. Its rules for that database must cover them.
-    for group in &traffic.groups {
-        let inputs = &group.inputs;
-        if inputs.decision == "deny" {
-            continue;
-        }
-        let Some((facts, _)) = traffic.facts_for_group(group) else { continue };
-        let creates_schema =
-            facts.kinds.contains(&StatementKind::Create) && facts.ddl.kinds.contains("schema");
-        if !creates_schema {
-            continue;
-        }
-
+    for group in traffic.groups.iter().filter(|group| creates_schema(traffic, group)) {
         for (key, rule) in &mut rules {
-            if key.environment == inputs.environment && key.database == inputs.database {
+            if key.environment == group.inputs.environment && key.database == group.inputs.database
+            {
                 rule.extend_to_future_schemas();
             }
         }
     }
 
     rules
+}
+
+/// Returns true if the statements of `group` create a schema, and were not denied.
+fn creates_schema(traffic: &RecordedTraffic, group: &StatementGroup) -> bool {
+    if group.inputs.decision == "deny" {
+        return false;
+    }
+    let Some((facts, _)) = traffic.facts_for_group(group) else { return false };
+    facts.kinds.contains(&StatementKind::Create) && facts.ddl.kinds.contains("schema")
 }
 
 /// Returns the permissions that the statements of `group` need to run outside observe mode.

@@ -130,16 +130,8 @@ async fn stream_statements(
 
     let mut has_sent = false;
     loop {
-        let mut events = Vec::new();
-        for row in &cursor.next_rows(&client).await? {
-            events.push(ocsf::event_from_row(|column| row[column].as_str()));
-        }
-
-        let mut unsent = events.as_slice();
-        loop {
-            let (batch, after_batch) = unsent.split_at(next_batch_len(unsent));
-            let Some(last_event) = batch.last() else { break };
-
+        let events = events_from_rows(&cursor.next_rows(&client).await?);
+        for batch in split_into_batches(&events) {
             if let Err(error) = receiver.send(batch).await {
                 return Err(Failure::other(format!("{receiver}: {error}")));
             }
@@ -148,14 +140,36 @@ async fn stream_statements(
                 print_note(&format!("{receiver} is accepting events"));
             }
 
-            // The position is saved only after delivery, so that a failure skips no event. An
-            // event's sequence number is its index in the lake.
-            let index = last_event["metadata"]["sequence"].as_i64().unwrap_or(position.index);
+            // The position is saved only after delivery, so that a failure skips no event.
+            let index = last_lake_index(batch).unwrap_or(position.index);
             *position = LakePosition { index, ..cursor.last };
             save_cursor(&stream.cursor, *position)?;
-            unsent = after_batch;
         }
     }
+}
+
+/// Converts rows of the lake to OCSF events.
+fn events_from_rows(rows: &[Value]) -> Vec<Value> {
+    rows.iter().map(|row| ocsf::event_from_row(|column| row[column].as_str())).collect()
+}
+
+/// Splits `events` into the batches in which they are sent. No batch is empty.
+fn split_into_batches(events: &[Value]) -> Vec<&[Value]> {
+    let mut batches = Vec::new();
+    let mut remaining = events;
+    loop {
+        let (batch, after_batch) = remaining.split_at(next_batch_len(remaining));
+        if batch.is_empty() {
+            return batches;
+        }
+        batches.push(batch);
+        remaining = after_batch;
+    }
+}
+
+/// Returns the lake index of the last event in `batch`, which is that event's sequence number.
+fn last_lake_index(batch: &[Value]) -> Option<i64> {
+    batch.last()?["metadata"]["sequence"].as_i64()
 }
 
 /// Returns the number of events in the next batch, which is at least one unless `events` is empty.

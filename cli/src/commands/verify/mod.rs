@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde_json::{Value, json};
-use writ_audit::witness::{CheckpointNote, WitnessTestimony};
+use writ_audit::witness::{CheckpointNote, WitnessPolicy, WitnessTestimony};
 use writ_audit::{MerkleHash, PublicKey};
 use writ_evidence::Anchor;
 
@@ -154,33 +154,15 @@ pub(crate) fn read_public_key(path: &Path) -> Result<PublicKey> {
 /// Verifies the lake's records, and compares them with the anchors and witnesses that `args` names.
 async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<VerifiedLake> {
     let anchors = super::evidence::parse_anchors(&args.anchor)?;
-    let policy = match args.witness_policy.as_deref() {
-        Some(path) => Some(witnesses::read_policy(path)?),
-        None => None,
-    };
+    let policy = args.witness_policy.as_deref().map(witnesses::read_policy).transpose()?;
     let key = match &args.key {
         Some(path) => read_public_key(path)?,
         None => source.own_key().await?,
     };
-
-    // Collect the cosigned notes that the lake has stored. If possible, also ask the witnesses
-    // to confirm that these are their latest.
-    let mut testimony = None;
-    let mut asks_witnesses = false;
-    if let Some(policy) = &policy {
-        let origin =
-            policy.lake_with_key(key).map_err(|error| Failure::other(error.to_string()))?;
-        let mut collected = WitnessTestimony::new(policy, origin);
-        let notes = source.latest_notes().await?;
-        collected.add_notes(notes);
-
-        let has_url = policy.witnesses().iter().any(|witness| witness.submission_url.is_some());
-        asks_witnesses = has_url && !args.offline;
-        if asks_witnesses {
-            witnesses::ask_all(policy, &mut collected, source).await?;
-        }
-        testimony = Some(collected);
-    }
+    let testimony = match &policy {
+        Some(policy) => Some(collect_testimony(source, policy, key, args).await?),
+        None => None,
+    };
 
     // The verification computes the Merkle root at each size that a witness or an anchor names.
     let witnessed_sizes = testimony.iter().flat_map(WitnessTestimony::tree_sizes);
@@ -196,12 +178,37 @@ async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<Ve
     }
 
     // Only witnesses that were asked can exclude every rollback. Record what remains possible.
-    if policy.is_none() {
-        let has_anchor = !anchors.is_empty() || !args.checkpoint.is_empty();
-        let tampering = if has_anchor { WITH_ANCHOR_ONLY } else { WITHOUT_WITNESSES };
-        lake.not_excluded.push(tampering.to_owned());
-    } else if !asks_witnesses {
-        lake.not_excluded.push(WITHOUT_ASKING.to_owned());
-    }
+    let has_anchor = !anchors.is_empty() || !args.checkpoint.is_empty();
+    let possible_tampering = match &policy {
+        Some(policy) if can_ask_witnesses(policy, args) => None,
+        Some(_) => Some(WITHOUT_ASKING),
+        None if has_anchor => Some(WITH_ANCHOR_ONLY),
+        None => Some(WITHOUT_WITNESSES),
+    };
+    lake.not_excluded.extend(possible_tampering.map(str::to_owned));
     Ok(lake)
+}
+
+/// Collects the cosigned notes that the lake has stored. If possible, also asks the witnesses to
+/// confirm that these are their latest.
+async fn collect_testimony<'p>(
+    source: &impl LakeSource,
+    policy: &'p WitnessPolicy,
+    key: PublicKey,
+    args: &VerifyArgs,
+) -> Result<WitnessTestimony<'p>> {
+    let origin = policy.lake_with_key(key).map_err(|error| Failure::other(error.to_string()))?;
+    let mut testimony = WitnessTestimony::new(policy, origin);
+    testimony.add_notes(source.latest_notes().await?);
+
+    if can_ask_witnesses(policy, args) {
+        witnesses::ask_all(policy, &mut testimony, source).await?;
+    }
+    Ok(testimony)
+}
+
+/// Returns true if some witness has a URL, and `--offline` was not given.
+fn can_ask_witnesses(policy: &WitnessPolicy, args: &VerifyArgs) -> bool {
+    let has_url = policy.witnesses().iter().any(|witness| witness.submission_url.is_some());
+    has_url && !args.offline
 }

@@ -109,12 +109,7 @@ async fn run_startup_handshake(
     route: &EdgeRoute,
     access: &LocalAccess,
 ) -> Result<Option<TlsStream<TcpStream>>> {
-    // The local port offers no encryption, so each request for it is answered with "no".
-    let mut startup = read_message(client).await?;
-    while startup == SSL_REQUEST || startup == GSS_REQUEST {
-        client.write_u8(b'N').await.map_err(Failure::connection_lost)?;
-        startup = read_message(client).await?;
-    }
+    let startup = read_startup_packet(client).await?;
 
     // A cancel request carries its own secret key, so it is forwarded without a login.
     if startup.starts_with(&CANCEL_REQUEST) {
@@ -135,18 +130,10 @@ async fn run_startup_handshake(
     let edge_startup = rewrite_startup_packet(&startup, user, &route.database)?;
     write_message(&mut edge, NO_TAG, &edge_startup).await?;
 
-    // The edge may negotiate the protocol version, or refuse, before it asks for the password.
-    loop {
-        let tag = edge.read_u8().await.map_err(Failure::connection_lost)?;
-        let body = read_message(&mut edge).await?;
-        write_message(client, &[tag], &body).await?;
-        match tag {
-            AUTHENTICATION_TAG if body == CLEARTEXT_PASSWORD => break,
-            NEGOTIATE_VERSION_TAG | NOTICE_TAG => {}
-            _ => return Ok(None),
-        }
+    let edge_wants_password = relay_until_password_request(&mut edge, client).await?;
+    if !edge_wants_password {
+        return Ok(None);
     }
-
     if !client_sends_password(client, &access.password).await? {
         let error = fatal_error_body("28P01", WRONG_PASSWORD_MESSAGE);
         write_message(client, &[ERROR_TAG], &error).await?;
@@ -159,6 +146,35 @@ async fn run_startup_handshake(
     let password = [token.as_bytes(), b"\0"].concat();
     write_message(&mut edge, &[PASSWORD_TAG], &password).await?;
     Ok(Some(edge))
+}
+
+/// Reads the client's startup packet. The local port offers no encryption, so each request for it
+/// is answered with "no".
+async fn read_startup_packet(client: &mut TcpStream) -> Result<Vec<u8>> {
+    let mut packet = read_message(client).await?;
+    while packet == SSL_REQUEST || packet == GSS_REQUEST {
+        client.write_u8(b'N').await.map_err(Failure::connection_lost)?;
+        packet = read_message(client).await?;
+    }
+    Ok(packet)
+}
+
+/// Passes the edge's messages to the client. Returns true once the edge has asked for the password,
+/// and false if it refuses the client instead.
+async fn relay_until_password_request(
+    edge: &mut TlsStream<TcpStream>,
+    client: &mut TcpStream,
+) -> Result<bool> {
+    loop {
+        let tag = edge.read_u8().await.map_err(Failure::connection_lost)?;
+        let body = read_message(edge).await?;
+        write_message(client, &[tag], &body).await?;
+        match tag {
+            AUTHENTICATION_TAG if body == CLEARTEXT_PASSWORD => return Ok(true),
+            NEGOTIATE_VERSION_TAG | NOTICE_TAG => {}
+            _ => return Ok(false),
+        }
+    }
 }
 
 /// Reads the client's next message, and returns true if it is a password message with `password`.
