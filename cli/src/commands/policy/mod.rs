@@ -78,8 +78,8 @@ async fn check(
 
     // Names are looked up only in files that compile. A failed lookup is only a warning.
     let snapshots = snapshot::load_from_directories(paths)?;
-    let mut names_checked = true;
-    if problems.is_empty() {
+    let mut names_checked = problems.is_empty();
+    if names_checked {
         match find_unknown_names(settings, &snapshots, &files).await {
             Ok(unknown_names) if allow_unknown => warnings.extend(unknown_names),
             Ok(unknown_names) => problems.extend(add_unknown_names_hint(unknown_names)),
@@ -103,7 +103,7 @@ struct CheckReport {
     file_count: usize,
     problems: Vec<String>,
     warnings: Vec<String>,
-    /// False if the lookup of the names failed.
+    /// False if the lookup of the names failed or was skipped.
     names_checked: bool,
 }
 

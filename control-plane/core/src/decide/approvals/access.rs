@@ -150,7 +150,10 @@ pub(super) fn decide_request(
     check_policy_and_groups_unchanged(state, &request)?;
     check_reason_and_duration(&request.reason, access.duration)?;
 
-    if user.principal.groups.contains(&access.group) || state.approvals.contains_key(id) {
+    if state.approvals.contains_key(id) {
+        return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
+    }
+    if user.principal.groups.contains(&access.group) {
         return Err(Refusal::Conflict(format!(
             "{user_id} is already a member of {}",
             access.group

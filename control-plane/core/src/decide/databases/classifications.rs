@@ -244,7 +244,8 @@ fn override_events(
         if stored.overrides.contains(&classification) {
             return Ok(Vec::new());
         }
-        if stored.overrides.len() >= CLASSIFIED_COLUMNS_MAX {
+        let is_replacement = stored.overrides.iter().any(|existing| existing.column == *column);
+        if !is_replacement && stored.overrides.len() >= CLASSIFIED_COLUMNS_MAX {
             return Err(Refusal::Conflict(format!(
                 "{database} has reached the limit of {CLASSIFIED_COLUMNS_MAX} overridden columns"
             )));
