@@ -322,30 +322,12 @@ async fn accept_connections(
         let accepted = accepted.clone();
         let stop = stop.clone();
 
-        // After a shutdown, the client has a short time to read its last acknowledgements.
-        let shutdown_deadline = async move {
-            stop.cancelled().await;
-            tokio::time::sleep(SHUTDOWN_GRACE_MAX).await;
-        };
-
         // The task is not tracked, because the handshake has a time limit of its own.
         let handshake = handshakes.run_handshake(acceptor.accept(socket));
         tokio::spawn(async move {
             match handshake.await {
                 Some(Ok(stream)) => {
-                    // C6: only the CA vouches for a control plane node, and a renewal may replace
-                    // the CA. Its connection therefore closes at a renewal. Other peers are also
-                    // checked against their enrolled keys.
-                    let is_trusted_by_ca_alone = is_control_plane_peer(&stream);
-                    let must_close = async move {
-                        tokio::select! {
-                            () = shutdown_deadline => {}
-                            Ok(()) = tls_updates.changed(), if is_trusted_by_ca_alone => {}
-                        }
-                    };
-                    let stream =
-                        PrefaceTimeout::new(stream, PREFACE_WAIT_MAX).with_shutdown(must_close);
-
+                    let stream = limit_connection_lifetime(stream, tls_updates, stop);
                     // Sending fails only if the server has stopped and needs no more connections.
                     let _stopped = accepted.send(Ok(stream)).await;
                 }
@@ -354,4 +336,29 @@ async fn accept_connections(
             }
         });
     }
+}
+
+/// Makes a connection close if its HTTP/2 preface is late, or soon after `stop` is cancelled. A
+/// control plane node's connection also closes when `tls_updates` reports a renewal.
+fn limit_connection_lifetime(
+    stream: TlsStream<TcpStream>,
+    mut tls_updates: watch::Receiver<Arc<ServerConfig>>,
+    stop: CancellationToken,
+) -> PrefaceTimeout<TlsStream<TcpStream>> {
+    // After a shutdown, the client has a short time to read its last acknowledgements.
+    let shutdown_deadline = async move {
+        stop.cancelled().await;
+        tokio::time::sleep(SHUTDOWN_GRACE_MAX).await;
+    };
+
+    // C6: only the CA vouches for a control plane node, and a renewal may replace the CA. Other
+    // peers are also checked against their enrolled keys.
+    let is_trusted_by_ca_alone = is_control_plane_peer(&stream);
+    let must_close = async move {
+        tokio::select! {
+            () = shutdown_deadline => {}
+            Ok(()) = tls_updates.changed(), if is_trusted_by_ca_alone => {}
+        }
+    };
+    PrefaceTimeout::new(stream, PREFACE_WAIT_MAX).with_shutdown(must_close)
 }

@@ -151,30 +151,14 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
     // The lock tells commands that a standby is running.
     let control = StandbyControl::new(&config.data_dir);
     control.clear_request();
-    let lock = control.lock()?;
+    let standby_lock = control.lock()?;
 
     // The follower keeps the standby's certificate valid while it waits.
     let node = app::node_config(config);
     let identity = enroll_or_load(&node).await?;
     let _follower = start_follower(node, identity, app::config_follower_ports(clock))?;
 
-    let mut metrics_task = None;
-    if let Some(address) = config.metrics_listen {
-        // The handlers get weak references, so that a request cannot keep the directory locked.
-        let copy_for_metrics = Arc::downgrade(&copy);
-        let copy_for_readiness = Arc::downgrade(&copy);
-        let started = Instant::now();
-        let render = move || match copy_for_metrics.upgrade() {
-            Some(copy) => copy.render_metrics(started),
-            None => String::new(),
-        };
-        let not_ready = move || copy_for_readiness.upgrade()?.not_ready_reason();
-
-        let listener = listen::bind(address, "metrics_listen").await?;
-        let task = tokio::spawn(metrics::serve(listener, render, not_ready));
-        metrics_task = Some(AbortOnDropHandle::new(task));
-    }
-
+    let metrics_task = start_metrics_server(config, &copy).await?;
     copy_until_promoted(&copy, &control).await;
 
     // Free the metrics port, because the writer listens on the same one.
@@ -185,7 +169,29 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
 
     // Deleting the request tells the command that the promotion has taken effect.
     control.clear_request();
-    Ok(lock)
+    Ok(standby_lock)
+}
+
+/// Starts serving the standby's metrics and readiness, if an address is configured for them.
+async fn start_metrics_server(
+    config: &LakeConfig,
+    copy: &Arc<BucketCopy>,
+) -> Result<Option<AbortOnDropHandle<()>>, LakeError> {
+    let Some(address) = config.metrics_listen else { return Ok(None) };
+
+    // The handlers get weak references, so that a request cannot keep the directory locked.
+    let copy_for_metrics = Arc::downgrade(copy);
+    let copy_for_readiness = Arc::downgrade(copy);
+    let started = Instant::now();
+    let render = move || match copy_for_metrics.upgrade() {
+        Some(copy) => copy.render_metrics(started),
+        None => String::new(),
+    };
+    let not_ready = move || copy_for_readiness.upgrade()?.not_ready_reason();
+
+    let listener = listen::bind(address, "metrics_listen").await?;
+    let task = tokio::spawn(metrics::serve(listener, render, not_ready));
+    Ok(Some(AbortOnDropHandle::new(task)))
 }
 
 async fn copy_until_promoted(copy: &Arc<BucketCopy>, control: &StandbyControl) {

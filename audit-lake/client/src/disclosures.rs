@@ -200,21 +200,26 @@ impl LakeReader {
             "(actor_user = {quoted_principal} OR strpos(',' || on_behalf_of || ',', {list_entry}) > 0)"
         );
         let has_values = format!("{is_theirs} AND (digests IS NOT NULL OR possible IS NOT NULL)");
-        let disclosures = format!("disclosures WHERE {has_values} AND {}", range.period);
 
-        // For each environment and tag, `s` counts the statements and `v` the distinct values.
-        let query = format!(
-            "SELECT environment, tag, coalesce(v.n, 0) AS distinct_values, s.n AS statements, s.possible \
-             FROM (SELECT environment, tag, count(DISTINCT statement_id) AS n, \
-                   count(DISTINCT CASE WHEN possible IS NOT NULL THEN statement_id END) AS possible FROM {disclosures} GROUP BY 1, 2) s \
-             LEFT JOIN (SELECT environment, tag, count(DISTINCT digest) AS n \
-                   FROM (SELECT environment, tag, unnest(string_to_array(digests, ',')) AS digest FROM {disclosures}) d GROUP BY 1, 2) v \
-             USING (environment, tag) ORDER BY 1, 2"
-        );
-        let tag_rows = self.query_rows(&query).await?;
+        let tags = self.count_exposure_by_tag(&has_values, range).await?;
+        let no_statement_filter = "true";
+        let statements = self.list_statements(&has_values, no_statement_filter, range).await?;
+        let caveats = self.find_caveats(&is_theirs, range).await?;
+        Ok(ExposureReport { tags, statements, caveats })
+    }
+
+    /// Counts the statements and distinct values of the disclosures that match the SQL `condition`,
+    /// for each environment and tag.
+    async fn count_exposure_by_tag(
+        &self,
+        condition: &str,
+        range: &SearchRange,
+    ) -> Result<Vec<TagExposure>> {
+        let query = Self::exposure_by_tag_sql(condition, range);
+        let rows = self.query_rows(&query).await?;
 
         let mut tags = Vec::new();
-        for row in &tag_rows {
+        for row in &rows {
             tags.push(TagExposure {
                 environment: text(row, "environment").to_owned(),
                 tag: text(row, "tag").to_owned(),
@@ -223,11 +228,22 @@ impl LakeReader {
                 possible_statements: columns::parse_u64(row, "possible")?,
             });
         }
+        Ok(tags)
+    }
 
-        let no_statement_filter = "true";
-        let statements = self.list_statements(&has_values, no_statement_filter, range).await?;
-        let caveats = self.find_caveats(&is_theirs, range).await?;
-        Ok(ExposureReport { tags, statements, caveats })
+    /// Returns the query for [`Self::count_exposure_by_tag`].
+    fn exposure_by_tag_sql(condition: &str, range: &SearchRange) -> String {
+        let disclosures = format!("disclosures WHERE {condition} AND {}", range.period);
+
+        // For each environment and tag, `s` counts the statements and `v` the distinct values.
+        format!(
+            "SELECT environment, tag, coalesce(v.n, 0) AS distinct_values, s.n AS statements, s.possible \
+             FROM (SELECT environment, tag, count(DISTINCT statement_id) AS n, \
+                   count(DISTINCT CASE WHEN possible IS NOT NULL THEN statement_id END) AS possible FROM {disclosures} GROUP BY 1, 2) s \
+             LEFT JOIN (SELECT environment, tag, count(DISTINCT digest) AS n \
+                   FROM (SELECT environment, tag, unnest(string_to_array(digests, ',')) AS digest FROM {disclosures}) d GROUP BY 1, 2) v \
+             USING (environment, tag) ORDER BY 1, 2"
+        )
     }
 
     /// Returns the reasons why a search may be incomplete, one sentence each. `condition` is the
@@ -320,12 +336,37 @@ impl LakeReader {
 
     /// Names the request behind each group that a principal had only for a time.
     async fn add_temporary_access(&self, statements: &mut [DisclosingStatement]) -> Result<()> {
-        // Fetch the grants of everyone who ran one of the statements or on whose behalf it ran.
+        let grants = self.fetch_access_grants(statements).await?;
+        for grant in &grants {
+            let start = columns::parse_timestamp(grant, "time")?.0;
+            // A grant without a valid end covers no statement.
+            let end = text(grant, "until").parse().unwrap_or(start);
+            let member = text(grant, "member");
+
+            for statement in statements.iter_mut() {
+                let is_during_grant = (start..end).contains(&statement.time_micros);
+                let is_by_member = statement.principal == member
+                    || statement.on_behalf_of.split(',').any(|person| person == member);
+                if is_during_grant && is_by_member {
+                    Self::annotate_granted_group(statement, grant);
+                }
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Fetches the grants of everyone who ran one of the `statements` or on whose behalf it ran.
+    async fn fetch_access_grants(
+        &self,
+        statements: &[DisclosingStatement],
+    ) -> Result<Vec<SimpleQueryRow>> {
         let mut people = Vec::new();
-        for statement in statements.iter() {
+        for statement in statements {
             people.extend(statement.on_behalf_of.split(','));
             people.push(statement.principal.as_str());
         }
+
         let query = format!(
             "SELECT g.*, a.reason, a.ticket FROM ( \
                SELECT DISTINCT time, payload::jsonb ->> 'id' AS member, payload::jsonb ->> 'group' AS name, \
@@ -334,35 +375,18 @@ impl LakeReader {
              LEFT JOIN approvals a ON a.approval_id = g.request WHERE g.member IN ({}) ORDER BY g.time DESC",
             sql_list(people)
         );
-        let grants = self.query_rows(&query).await?;
+        self.query_rows(&query).await
+    }
 
-        for grant in &grants {
-            let start = columns::parse_timestamp(grant, "time")?.0;
-            // A grant without a valid end covers no statement.
-            let end = text(grant, "until").parse().unwrap_or(start);
-            let member = text(grant, "member");
-            let group = text(grant, "name");
-            let kind = if text(grant, "emergency") == "true" { "break-glass" } else { "temporary" };
+    /// Marks the group that `grant` gave with its request, if the statement ran under that group.
+    fn annotate_granted_group(statement: &mut DisclosingStatement, grant: &SimpleQueryRow) {
+        let group = text(grant, "name");
+        let Some(entry) = statement.access.iter_mut().find(|name| *name == group) else { return };
 
-            for statement in statements.iter_mut() {
-                let is_during_grant = (start..end).contains(&statement.time_micros);
-                let is_by_member = statement.principal == member
-                    || statement.on_behalf_of.split(',').any(|person| person == member);
-                if !is_during_grant || !is_by_member {
-                    continue;
-                }
-
-                // If the statement ran under the granted group, mark that group with the request.
-                let group_entry = statement.access.iter_mut().find(|name| *name == group);
-                if let Some(entry) = group_entry {
-                    let request = text(grant, "request");
-                    *entry = format!("{group} ({kind}, {request})");
-                    statement.why.extend(describe_request(grant));
-                }
-            }
-        }
-
-        Ok(())
+        let kind = if text(grant, "emergency") == "true" { "break-glass" } else { "temporary" };
+        let request = text(grant, "request");
+        *entry = format!("{group} ({kind}, {request})");
+        statement.why.extend(describe_request(grant));
     }
 
     /// Fills in each statement's lake index and SQL text, and the approval under which it ran, if

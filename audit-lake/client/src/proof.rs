@@ -119,8 +119,6 @@ impl LakeReader {
         removed: &MerkleFrontier,
         cache: &SubtreeCache,
     ) -> Result<Vec<MerkleHash>> {
-        const LEAF_LEVEL: u32 = 0;
-
         // The tree is rebuilt from left to right, and collects the path as it grows.
         let mut tree = MerkleTree::with_proofs_for([index].into());
         let misaligned = || invalid_column_error("proof");
@@ -138,37 +136,51 @@ impl LakeReader {
 
         while tree.size() < size {
             let start = tree.size();
-            let first_block = start / BLOCK_LEAVES;
-            let is_aligned = start.is_multiple_of(BLOCK_LEAVES);
-            if is_aligned && let Some(root) = cached_root(first_block) {
+            if start.is_multiple_of(BLOCK_LEAVES)
+                && let Some(root) = cached_root(start / BLOCK_LEAVES)
+            {
                 tree.push(BLOCK_LEVEL, root).ok_or_else(misaligned)?;
-                continue;
-            }
-
-            // Fetch the leaves up to the next cached block. A fetch that starts inside a block ends
-            // with that block, so that the next one is aligned.
-            let blocks_max = if is_aligned { BLOCKS_PER_QUERY } else { 1 };
-            let block_limit = first_block + blocks_max;
-            let end_block = (first_block + 1..block_limit)
-                .find(|block| cached_root(*block).is_some())
-                .unwrap_or(block_limit);
-            let end = size.min(end_block * BLOCK_LEAVES);
-            let leaves = self.fetch_leaf_hashes(start, end).await?;
-
-            // Append the leaves, and cache the root of each complete block for later proofs.
-            let blocks = leaves.chunks(BLOCK_LEAVES as usize);
-            for (block, block_leaves) in (first_block..).zip(blocks) {
-                if block_leaves.len() as u64 == BLOCK_LEAVES {
-                    cache.0.lock().insert(block, merkle::root(block_leaves));
-                }
-                for leaf in block_leaves {
-                    tree.push(LEAF_LEVEL, *leaf).ok_or_else(misaligned)?;
-                }
+            } else {
+                let end = Self::end_of_leaf_fetch(start, |block| cached_root(block).is_some());
+                let leaves = self.fetch_leaf_hashes(start, size.min(end)).await?;
+                Self::append_and_cache_leaves(&mut tree, &leaves, cache)?;
             }
         }
 
         let proof = tree.into_proofs().pop().ok_or_else(misaligned)?;
         Ok(proof.path)
+    }
+
+    /// Returns the leaf at which a fetch from `start` ends, at most the next cached block.
+    fn end_of_leaf_fetch(start: u64, is_cached: impl Fn(u64) -> bool) -> u64 {
+        // A fetch that starts inside a block ends with that block, so that the next one is aligned.
+        let blocks_max = if start.is_multiple_of(BLOCK_LEAVES) { BLOCKS_PER_QUERY } else { 1 };
+        let first_block = start / BLOCK_LEAVES;
+        let block_limit = first_block + blocks_max;
+
+        let next_cached = (first_block + 1..block_limit).find(|block| is_cached(*block));
+        next_cached.unwrap_or(block_limit) * BLOCK_LEAVES
+    }
+
+    /// Appends `leaves` to `tree`, and caches the root of each complete block for later proofs.
+    fn append_and_cache_leaves(
+        tree: &mut MerkleTree,
+        leaves: &[MerkleHash],
+        cache: &SubtreeCache,
+    ) -> Result<()> {
+        const LEAF_LEVEL: u32 = 0;
+
+        let first_block = tree.size() / BLOCK_LEAVES;
+        let blocks = leaves.chunks(BLOCK_LEAVES as usize);
+        for (block, block_leaves) in (first_block..).zip(blocks) {
+            if block_leaves.len() as u64 == BLOCK_LEAVES {
+                cache.0.lock().insert(block, merkle::root(block_leaves));
+            }
+            for leaf in block_leaves {
+                tree.push(LEAF_LEVEL, *leaf).ok_or_else(|| invalid_column_error("proof"))?;
+            }
+        }
+        Ok(())
     }
 
     async fn fetch_leaf_hashes(&self, from: u64, to: u64) -> Result<Vec<MerkleHash>> {

@@ -230,33 +230,50 @@ impl LakeReader {
         verifier: &mut RecordVerifier,
         key: PublicKey,
     ) -> Result<()> {
-        if let Some(signed) = self.fetch_signed_retention_proof().await? {
-            // The proof holds the tree and each source's chain as of the last deleted record.
-            let retirement = &signed.content;
-            verifier.tree = MerkleFrontier::from_bytes(&retirement.frontier)
-                .map_err(|_| invalid_column_error("proof"))?;
-            verifier.heads = retirement
-                .heads
-                .iter()
-                .map(|head| (head.source.clone(), ChainState { seq: head.seq, chain: head.chain }))
-                .collect();
-            verifier.keep_root_if_requested();
+        self.load_retention_proof(verifier, key).await?;
+        self.load_erasure_orders(verifier, key).await
+    }
 
-            // The proof is valid only if it is signed with `key` and names this lake.
-            let report = &mut verifier.report;
-            let removed_count = verifier.tree.size();
-            let is_valid = signed.verify(&[key]).is_ok_and(|verified| verified.lake == report.lake);
-            if is_valid {
-                report.removed = removed_count;
-            } else {
-                report.findings.push(format!(
-                    "the first {removed_count} records were removed without a valid retention proof"
-                ));
-            }
+    /// Starts the verifier after the records that retention deleted, if there are any.
+    async fn load_retention_proof(
+        &self,
+        verifier: &mut RecordVerifier,
+        key: PublicKey,
+    ) -> Result<()> {
+        let Some(signed) = self.fetch_signed_retention_proof().await? else { return Ok(()) };
+
+        // The proof holds the tree and each source's chain as of the last deleted record.
+        let retirement = &signed.content;
+        verifier.tree = MerkleFrontier::from_bytes(&retirement.frontier)
+            .map_err(|_| invalid_column_error("proof"))?;
+        verifier.heads = retirement
+            .heads
+            .iter()
+            .map(|head| (head.source.clone(), ChainState { seq: head.seq, chain: head.chain }))
+            .collect();
+        verifier.keep_root_if_requested();
+
+        // The proof is valid only if it is signed with `key` and names this lake.
+        let report = &mut verifier.report;
+        let removed_count = verifier.tree.size();
+        let is_valid = signed.verify(&[key]).is_ok_and(|verified| verified.lake == report.lake);
+        if is_valid {
+            report.removed = removed_count;
+        } else {
+            report.findings.push(format!(
+                "the first {removed_count} records were removed without a valid retention proof"
+            ));
         }
+        Ok(())
+    }
 
-        // The same rule applies to erasure orders. Only a valid one can explain a record's missing
-        // text.
+    /// Gives the verifier the erasure orders that are signed with `key` and name this lake. Only
+    /// those can explain a record's missing text. Any other order is reported as a finding.
+    async fn load_erasure_orders(
+        &self,
+        verifier: &mut RecordVerifier,
+        key: PublicKey,
+    ) -> Result<()> {
         let erasure_rows = self.query_rows("SELECT proof FROM erasures").await?;
         for row in erasure_rows {
             let json = required_column_text(&row, "proof")?;

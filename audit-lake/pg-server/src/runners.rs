@@ -289,23 +289,8 @@ impl RunnerPool {
     /// grace period for an excess is measured.
     fn enforce_memory_limit(&self, account: &LedgerSlot, excess_since: &mut Instant) -> u64 {
         let slots = self.slots.lock();
-        let mut runners_by_size = Vec::new();
-        for slot in slots.iter().flatten().filter(|slot| slot.is_alive()) {
-            let bytes = resident_memory::resident_bytes(slot.runner.id).unwrap_or_default();
-            runners_by_size.push((bytes, slot));
-        }
-        runners_by_size.sort_by_key(|(bytes, _)| *bytes);
-
-        let process_bytes = resident_memory::resident_bytes(std::process::id()).unwrap_or_default();
-        let runner_bytes: u64 = runners_by_size.iter().map(|(bytes, _)| *bytes).sum();
-        let mut total = process_bytes + runner_bytes;
-        account.set_usage(SharedResource::Resident, total);
-
-        // Auditors have priority. Other readers get what auditors leave free, plus a fixed extra.
-        if account.index() != AUDITOR_PROCESS_SLOT {
-            let other_bytes = account.usage_of_other_slots(SharedResource::Resident);
-            total += other_bytes.saturating_sub(NON_AUDITOR_EXTRA_BYTES);
-        }
+        let mut runners_by_size = Self::measure_live_runners(&slots[..]);
+        let mut total = Self::record_and_total_memory(account, &runners_by_size);
 
         // Stop free runners, largest first, because no statement is lost with them.
         while total > RESIDENT_BYTES_MAX
@@ -317,13 +302,7 @@ impl RunnerPool {
             total -= bytes;
         }
 
-        // Statements watch these sizes and abort themselves. Only those in the largest runner see
-        // the total.
-        for (index, (bytes, slot)) in runners_by_size.iter().enumerate() {
-            let is_largest = index + 1 == runners_by_size.len();
-            let reported_total = if is_largest { total } else { 0 };
-            *slot.runner.sizes.lock() = ResidentSizes { runner: *bytes, total: reported_total };
-        }
+        Self::report_sizes_to_statements(&runners_by_size, total);
 
         // As a last resort, kill the largest runner after a grace period. A small one is spared.
         if total > RESIDENT_BYTES_MAX
@@ -340,6 +319,43 @@ impl RunnerPool {
 
         *excess_since = Instant::now();
         total
+    }
+
+    /// Returns each live runner with its resident size in bytes, smallest first.
+    fn measure_live_runners(slots: &[Option<RunnerSlot>]) -> Vec<(u64, &RunnerSlot)> {
+        let mut runners = Vec::new();
+        for slot in slots.iter().flatten().filter(|slot| slot.is_alive()) {
+            let bytes = resident_memory::resident_bytes(slot.runner.id).unwrap_or_default();
+            runners.push((bytes, slot));
+        }
+        runners.sort_by_key(|(bytes, _)| *bytes);
+        runners
+    }
+
+    /// Records the memory of this process and its `runners` in `account`. Returns the number of
+    /// bytes that count against the limit.
+    fn record_and_total_memory(account: &LedgerSlot, runners: &[(u64, &RunnerSlot)]) -> u64 {
+        let process_bytes = resident_memory::resident_bytes(std::process::id()).unwrap_or_default();
+        let runner_bytes: u64 = runners.iter().map(|(bytes, _)| *bytes).sum();
+        let own_bytes = process_bytes + runner_bytes;
+        account.set_usage(SharedResource::Resident, own_bytes);
+
+        // Auditors have priority. Other readers get what auditors leave free, plus a fixed extra.
+        if account.index() == AUDITOR_PROCESS_SLOT {
+            return own_bytes;
+        }
+        let other_bytes = account.usage_of_other_slots(SharedResource::Resident);
+        own_bytes + other_bytes.saturating_sub(NON_AUDITOR_EXTRA_BYTES)
+    }
+
+    /// Updates the sizes that statements watch in order to abort themselves. Only those in the
+    /// largest runner see the `total`.
+    fn report_sizes_to_statements(runners_by_size: &[(u64, &RunnerSlot)], total: u64) {
+        for (index, (bytes, slot)) in runners_by_size.iter().enumerate() {
+            let is_largest = index + 1 == runners_by_size.len();
+            let reported_total = if is_largest { total } else { 0 };
+            *slot.runner.sizes.lock() = ResidentSizes { runner: *bytes, total: reported_total };
+        }
     }
 
     /// Stops idle runners, and starts a spare if needed. Returns true if any runner is leased.

@@ -279,14 +279,8 @@ impl LakeTableProvider {
         }
 
         // If the files also hold records outside this table's range, a filter excludes those.
-        let mut conditions = Vec::new();
-        if let Some(Range { start, end }) = index_range {
-            let from_start = ident(LAKE_INDEX_COLUMN).gt_eq(lit(to_bigint(start)));
-            let before_end = ident(LAKE_INDEX_COLUMN).lt(lit(to_bigint(end)));
-            conditions.push(from_start.and(before_end));
-        }
-        conditions.extend_from_slice(filters);
-        let filter = conjunction(conditions);
+        let range_filter = index_range.as_ref().map(Self::lake_index_filter);
+        let filter = conjunction(range_filter.into_iter().chain(filters.iter().cloned()));
 
         let scan = ScanRequest {
             url,
@@ -303,11 +297,11 @@ impl LakeTableProvider {
         // Files with long values force a small batch size. The other files get a scan of their own,
         // which keeps the large one.
         let reads_no_long_values = self.long_value_sizes(projection, filters)?.is_empty();
-        let allows_large_batches = |file: &ScanFile| {
-            reads_no_long_values || file.long_values.max_batch_rows() >= large_batches.batch_size()
-        };
         let (short_row_files, long_row_files): (Vec<_>, Vec<_>) =
-            files.into_iter().partition(allows_large_batches);
+            files.into_iter().partition(|file: &ScanFile| {
+                reads_no_long_values
+                    || file.long_values.max_batch_rows() >= large_batches.batch_size()
+            });
 
         let mut scans = Vec::new();
         if !short_row_files.is_empty() {
@@ -318,6 +312,13 @@ impl LakeTableProvider {
             scans.push(scan.build_plan(state, &long_row_files)?);
         }
         UnionExec::try_new(scans)
+    }
+
+    /// Builds the filter that keeps the records whose lake index is in `range`.
+    fn lake_index_filter(range: &Range<u64>) -> Expr {
+        let from_start = ident(LAKE_INDEX_COLUMN).gt_eq(lit(to_bigint(range.start)));
+        let before_end = ident(LAKE_INDEX_COLUMN).lt(lit(to_bigint(range.end)));
+        from_start.and(before_end)
     }
 }
 

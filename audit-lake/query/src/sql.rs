@@ -168,43 +168,13 @@ impl SqlEngine {
     async fn session_template(&self, scope: &ReadScope) -> Result<SessionTemplate> {
         let context =
             SessionContext::new_with_config_rt(session_config(), Arc::clone(&self.runtime));
-
-        // Include the leaves of redacted records too: a reader with all leaves can verify that none
-        // is missing.
-        let records_provider = self.table_provider(RowSubset::Records, columns::schema());
-        let records = context.read_table(records_provider)?;
-        let leaf = internal_udfs::leaf_hash_udf().call(vec![ident(columns::RECORD_COLUMN)]);
-        let redacted = redact_addresses_and_credentials(records.with_column("leaf", leaf)?)?;
-        context.register_table("records", scope.restrict_table(redacted)?)?;
-
-        let checkpoints_provider = checkpoints_table(Arc::clone(&self.lake))?;
-        let checkpoints = context.read_table(checkpoints_provider)?;
-        context.register_table("checkpoints", scope.restrict_table(checkpoints)?)?;
-        for (name, provider) in proof_tables::build_table_providers(&self.lake)? {
-            let proofs = context.read_table(provider)?;
-            context.register_table(name, scope.restrict_table(proofs)?)?;
-        }
+        self.register_scoped_tables(&context, scope)?;
 
         // The events table is unrestricted, so it is registered only while the views are planned.
         let events = self.events_table().await?;
         context.register_table(EVENTS_TABLE, events)?;
         for (name, definition) in VIEWS {
-            // These views are precomputed, except for the newest records.
-            let derived_table = match *name {
-                "statements" => Some(DerivedTable::Statements),
-                "access" => Some(DerivedTable::Access),
-                "disclosures" => Some(DerivedTable::Disclosures),
-                "sessions" => Some(DerivedTable::Sessions),
-                _ => None,
-            };
-            let mut view = match derived_table {
-                Some(table) => self.union_derived_with_newer_records(table, definition).await?,
-                None => context.sql(definition).await?,
-            };
-            if *name == "ocsf_datastore_activity" {
-                view = view.with_column("event", internal_udfs::ocsf_event_expr())?;
-            }
-
+            let view = self.plan_view(&context, name, definition).await?;
             // A view over `statements` already has that table's restrictions.
             let table = if definition.contains("FROM statements") {
                 ReadScope::ALL.restrict_table(view)?
@@ -219,6 +189,53 @@ impl SqlEngine {
         register_pg_catalog(&context).await?;
 
         Ok(SessionTemplate(self.state_with_lake_rules(&context)))
+    }
+
+    /// Registers the tables of records, checkpoints and proofs, each restricted to `scope`.
+    fn register_scoped_tables(&self, context: &SessionContext, scope: &ReadScope) -> Result<()> {
+        // Include the leaves of redacted records too: a reader with all leaves can verify that none
+        // is missing.
+        let records_provider = self.table_provider(RowSubset::Records, columns::schema());
+        let records = context.read_table(records_provider)?;
+        let leaf = internal_udfs::leaf_hash_udf().call(vec![ident(columns::RECORD_COLUMN)]);
+        let redacted = redact_addresses_and_credentials(records.with_column("leaf", leaf)?)?;
+        context.register_table("records", scope.restrict_table(redacted)?)?;
+
+        let checkpoints_provider = checkpoints_table(Arc::clone(&self.lake))?;
+        let checkpoints = context.read_table(checkpoints_provider)?;
+        context.register_table("checkpoints", scope.restrict_table(checkpoints)?)?;
+
+        for (name, provider) in proof_tables::build_table_providers(&self.lake)? {
+            let proofs = context.read_table(provider)?;
+            context.register_table(name, scope.restrict_table(proofs)?)?;
+        }
+        Ok(())
+    }
+
+    /// Plans the view `name` from its SQL `definition`. The caller restricts it to a scope.
+    async fn plan_view(
+        &self,
+        context: &SessionContext,
+        name: &str,
+        definition: &str,
+    ) -> Result<DataFrame> {
+        // These views are precomputed, except for the newest records.
+        let derived_table = match name {
+            "statements" => Some(DerivedTable::Statements),
+            "access" => Some(DerivedTable::Access),
+            "disclosures" => Some(DerivedTable::Disclosures),
+            "sessions" => Some(DerivedTable::Sessions),
+            _ => None,
+        };
+        let view = match derived_table {
+            Some(table) => self.union_derived_with_newer_records(table, definition).await?,
+            None => context.sql(definition).await?,
+        };
+
+        if name == "ocsf_datastore_activity" {
+            return view.with_column("event", internal_udfs::ocsf_event_expr());
+        }
+        Ok(view)
     }
 
     /// Returns the state of `context`, with the lake's analyzer rules, optimizers and planner.

@@ -49,6 +49,28 @@ fn parse_array_from_string(value: &PgValue<'static>, of_numbers: bool) -> PgValu
     if value.is_null() { PgValue::Null } else { items.map(item).collect() }
 }
 
+/// The column of a primary or foreign key.
+struct KeyColumn {
+    table: &'static str,
+    column: &'static str,
+    table_oid: i64,
+    /// The column's 1-based position in its table.
+    position: usize,
+}
+
+impl KeyColumn {
+    /// Finds a column in `tables`, which maps the name of each table to its OID and schema.
+    fn locate(
+        tables: &HashMap<&str, (i64, &SchemaRef)>,
+        table: &'static str,
+        column: &'static str,
+    ) -> Option<Self> {
+        let (table_oid, schema) = tables.get(table)?;
+        let position = schema.index_of(column).ok()? + 1;
+        Some(Self { table, column, table_oid: *table_oid, position })
+    }
+}
+
 impl PgCatalog {
     fn table_mut(&mut self, name: &str) -> Result<&mut CatalogTable> {
         self.tables.get_mut(name).ok_or_else(|| internal_datafusion_err!("no {name}"))
@@ -204,67 +226,93 @@ impl PgCatalog {
         let mut added_tables = HashMap::new();
         for (name, schema) in tables {
             let oid = next_oid();
-            let has_key = PRIMARY_KEYS.iter().any(|(table, _)| table == name);
-            // psql looks for references only where a table has triggers.
-            let is_related = FOREIGN_KEYS.iter().any(|(from, to)| from == name || to == name);
-            let columns: Vec<_> = schema
-                .fields()
-                .iter()
-                .map(|field| (field.name().clone(), PgType::from_arrow(field.data_type())))
-                .collect();
-
-            let pairs = format!(
-                "relname={name} relnamespace={PUBLIC_SCHEMA_OID} relkind=r relhasindex={has_key} relhastriggers={is_related}"
-            );
-            self.add_relation(oid, &pairs, &columns)?;
+            self.add_lake_table(oid, name, schema)?;
             added_tables.insert(name.as_str(), (oid, schema));
         }
 
-        // Keys identify a column by its table's OID and its 1-based position.
-        let locate_column = |table: &str, column: &str| {
-            let (table_oid, schema) = added_tables.get(table)?;
-            let position = schema.index_of(column).ok()? + 1;
-            Some((*table_oid, position))
-        };
-
         for (table, column) in PRIMARY_KEYS {
             let index_oid = next_oid();
-            let Some((table_oid, position)) = locate_column(table, column) else { continue };
+            let Some(key) = KeyColumn::locate(&added_tables, table, column) else { continue };
+            self.add_primary_key_index(&key, index_oid)?;
+            self.add_primary_key_constraint(next_oid(), &key, index_oid)?;
 
-            // Add the primary key's index: a B-tree on one text column, in the default collation.
-            let pairs = format!(
-                "relname={table}_pkey relnamespace={PUBLIC_SCHEMA_OID} relkind=i relam=403"
-            );
-            self.add_relation(index_oid, &pairs, &[(column.to_owned(), PgType::Text)])?;
-            self.table_mut("pg_index")?.add_row_from_pairs(&format!(
-                "indexrelid={index_oid} indrelid={table_oid} indkey={{{position}}} indnatts=1 indnkeyatts=1 indcollation={{100}} indclass={{3126}} indoption={{0}} \
-                 indisunique=t indisprimary=t indimmediate=t indisvalid=t indisready=t indislive=t"
-            ))?;
-
-            // Add the primary key constraint itself.
-            let shared_pairs = format!(
-                "connamespace={PUBLIC_SCHEMA_OID} conindid={index_oid} conislocal=t connoinherit=t"
-            );
-            let constraints = self.table_mut("pg_constraint")?;
-            let primary_key_oid = next_oid();
-            constraints.add_row_from_pairs(&format!(
-                "{shared_pairs} oid={primary_key_oid} conname={table}_pkey contype=p conrelid={table_oid} conkey={{{position}}} convalidated=t"
-            ))?;
-
-            // Add the foreign keys that reference this table. They use a column of the same name.
-            for (from, to) in FOREIGN_KEYS {
-                if to != table {
-                    continue;
+            // A foreign key has the same column name as the primary key that it references.
+            for (from_table, to_table) in FOREIGN_KEYS {
+                if to_table == table
+                    && let Some(from) = KeyColumn::locate(&added_tables, from_table, column)
+                {
+                    self.add_foreign_key_constraint(next_oid(), &from, &key, index_oid)?;
                 }
-                let Some((from_oid, from_position)) = locate_column(from, column) else { continue };
-                let foreign_key_oid = next_oid();
-                constraints.add_row_from_pairs(&format!(
-                    "{shared_pairs} oid={foreign_key_oid} conname={from}_{column}_fkey contype=f conrelid={from_oid} conkey={{{from_position}}} confrelid={table_oid} confkey={{{position}}} \
-                     confupdtype=a confdeltype=a confmatchtype=s"
-                ))?;
             }
         }
 
         Ok(())
+    }
+
+    /// Adds one of the lake's tables to the schema `public`, without its keys.
+    fn add_lake_table(&mut self, oid: i64, name: &str, schema: &SchemaRef) -> Result<()> {
+        let has_key = PRIMARY_KEYS.iter().any(|(table, _)| *table == name);
+        // psql looks for references only where a table has triggers.
+        let is_related = FOREIGN_KEYS.iter().any(|(from, to)| *from == name || *to == name);
+        let columns: Vec<_> = schema
+            .fields()
+            .iter()
+            .map(|field| (field.name().clone(), PgType::from_arrow(field.data_type())))
+            .collect();
+
+        let pairs = format!(
+            "relname={name} relnamespace={PUBLIC_SCHEMA_OID} relkind=r relhasindex={has_key} relhastriggers={is_related}"
+        );
+        self.add_relation(oid, &pairs, &columns)
+    }
+
+    /// Adds the index of a primary key: a B-tree on one text column, in the default collation.
+    fn add_primary_key_index(&mut self, key: &KeyColumn, index_oid: i64) -> Result<()> {
+        let KeyColumn { table, column, table_oid, position } = *key;
+        let pairs =
+            format!("relname={table}_pkey relnamespace={PUBLIC_SCHEMA_OID} relkind=i relam=403");
+        self.add_relation(index_oid, &pairs, &[(column.to_owned(), PgType::Text)])?;
+        self.table_mut("pg_index")?.add_row_from_pairs(&format!(
+        "indexrelid={index_oid} indrelid={table_oid} indkey={{{position}}} indnatts=1 indnkeyatts=1 indcollation={{100}} indclass={{3126}} indoption={{0}} \
+             indisunique=t indisprimary=t indimmediate=t indisvalid=t indisready=t indislive=t"
+    ))
+    }
+
+    /// Adds the constraint that makes `key` a primary key.
+    fn add_primary_key_constraint(
+        &mut self,
+        oid: i64,
+        key: &KeyColumn,
+        index_oid: i64,
+    ) -> Result<()> {
+        let KeyColumn { table, table_oid, position, .. } = *key;
+        let pairs = format!(
+            "oid={oid} conname={table}_pkey contype=p conrelid={table_oid} conkey={{{position}}} convalidated=t"
+        );
+        self.add_key_constraint(index_oid, &pairs)
+    }
+
+    /// Adds the constraint by which `from` references the primary key `to`.
+    fn add_foreign_key_constraint(
+        &mut self,
+        oid: i64,
+        from: &KeyColumn,
+        to: &KeyColumn,
+        index_oid: i64,
+    ) -> Result<()> {
+        let KeyColumn { table, column, table_oid, position } = *from;
+        let KeyColumn { table_oid: to_oid, position: to_position, .. } = *to;
+        let pairs = format!(
+            "oid={oid} conname={table}_{column}_fkey contype=f conrelid={table_oid} conkey={{{position}}} confrelid={to_oid} confkey={{{to_position}}} \
+             confupdtype=a confdeltype=a confmatchtype=s"
+        );
+        self.add_key_constraint(index_oid, &pairs)
+    }
+
+    /// Adds a row to `pg_constraint`, with the values that all keys share and those in `pairs`.
+    fn add_key_constraint(&mut self, index_oid: i64, pairs: &str) -> Result<()> {
+        self.table_mut("pg_constraint")?.add_row_from_pairs(&format!(
+        "connamespace={PUBLIC_SCHEMA_OID} conindid={index_oid} conislocal=t connoinherit=t {pairs}"
+    ))
     }
 }

@@ -153,31 +153,22 @@ fn evaluate_call_by_row(
     arguments: &[ColumnarValue],
     bytes_max: usize,
 ) -> Result<ColumnarValue> {
-    let mut readers = Vec::new();
-    for argument in arguments {
-        let reader = match argument {
-            ColumnarValue::Scalar(scalar) => {
-                ValueReader::from_array(&scalar.to_array()?, descriptor.zone)?
-            }
-            ColumnarValue::Array(array) => ValueReader::from_array(array, descriptor.zone)?,
-        };
-        readers.push(reader);
-    }
+    let readers = create_argument_readers(arguments, descriptor.zone)?;
     let kinds: Vec<PgType> =
         arguments.iter().map(|value| PgType::from_arrow(&value.data_type())).collect();
 
     // If all arguments are constant, one row gives the result for the whole batch.
     let is_constant = |value: &ColumnarValue| matches!(value, ColumnarValue::Scalar(_));
     let is_scalar_call = arguments.iter().all(is_constant);
-    let rows = if is_scalar_call { 1 } else { call.number_rows };
+    let row_count = if is_scalar_call { 1 } else { call.number_rows };
 
     let mut values = vec![PgValue::Null; arguments.len()];
-    let mut writer = ValueWriter::new(&descriptor.return_type, rows);
+    let mut writer = ValueWriter::new(&descriptor.return_type, row_count);
     let mut bytes_left = bytes_max;
-    let pattern = RefCell::default();
+    let cached_regex = RefCell::default();
     let cancel = CancelFlag::from_options(&call.config_options);
 
-    for row in 0..rows {
+    for row in 0..row_count {
         // A constant is read once, and stays in `values`.
         for ((value, reader), argument) in values.iter_mut().zip(&readers).zip(arguments) {
             if row == 0 || !is_constant(argument) {
@@ -190,21 +181,10 @@ fn evaluate_call_by_row(
             kinds: &kinds,
             descriptor,
             bytes_max: bytes_left,
-            pattern: &pattern,
+            pattern: &cached_regex,
             cancel: &cancel,
         };
-
-        // A strict function returns NULL if any argument is NULL.
-        let skips_body = descriptor.function.entry.is_strict && values.iter().any(PgValue::is_null);
-        let result = if skips_body { PgValue::Null } else { body(&row_call)? };
-        if result.bytes().len() > VALUE_BYTES_MAX {
-            return Err(row_call.result_too_long_error());
-        }
-
-        // Each result is charged against the limit for the whole batch.
-        let bytes = writer.push(&result)?;
-        row_call.check_size_and_cancel(bytes)?;
-        bytes_left -= bytes;
+        bytes_left -= append_row_result(&mut writer, body, &row_call)?;
     }
 
     let array = writer.finish()?;
@@ -213,6 +193,38 @@ fn evaluate_call_by_row(
         return Ok(ColumnarValue::Scalar(scalar));
     }
     Ok(ColumnarValue::Array(array))
+}
+
+/// Creates a reader for each argument. A constant is read as a column with one row.
+fn create_argument_readers(
+    arguments: &[ColumnarValue],
+    zone: PgTimeZone,
+) -> Result<Vec<ValueReader>> {
+    let create_reader = |argument: &ColumnarValue| match argument {
+        ColumnarValue::Scalar(scalar) => ValueReader::from_array(&scalar.to_array()?, zone),
+        ColumnarValue::Array(array) => ValueReader::from_array(array, zone),
+    };
+    arguments.iter().map(create_reader).collect()
+}
+
+/// Evaluates `body` for one row, appends the result to `writer`, and returns its size in bytes.
+/// Fails if the result exceeds the bytes that `args` has left.
+fn append_row_result<'a>(
+    writer: &mut ValueWriter,
+    body: RowFunction,
+    args: &'a CallArgs<'a>,
+) -> Result<usize> {
+    // A strict function returns NULL if any argument is NULL.
+    let skips_body =
+        args.descriptor.function.entry.is_strict && args.values.iter().any(PgValue::is_null);
+    let result = if skips_body { PgValue::Null } else { body(args)? };
+    if result.bytes().len() > VALUE_BYTES_MAX {
+        return Err(args.result_too_long_error());
+    }
+
+    let bytes = writer.push(&result)?;
+    args.check_size_and_cancel(bytes)?;
+    Ok(bytes)
 }
 
 /// The arguments of a call for one row. A missing argument reads as NULL.

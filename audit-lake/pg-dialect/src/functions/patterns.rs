@@ -186,52 +186,32 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
         )));
     }
 
-    // A later flag overrides an earlier one, and the flags inside the pattern come last.
+    // The flags inside the pattern come last, so they override the others.
     let (embedded_flags, body) = split_embedded_flags(pattern);
-    let mut ignores_case = false;
-    let mut by_lines = false;
-    let mut is_literal = false;
-    let mut is_expanded = false;
-    for flag in flags.chars().chain(embedded_flags.chars()) {
-        match flag {
-            'i' | 'c' => ignores_case = flag == 'i',
-            'n' | 'm' | 's' => by_lines = flag != 's',
-            'x' | 't' => is_expanded = flag == 'x',
-            'q' => is_literal = true,
-            // The caller handles the flag that asks for all matches.
-            'g' => {}
-            'b' | 'e' | 'p' | 'w' => {
-                return Err(unsupported(format!("the flag {flag} of regular expressions")));
-            }
-            _ => {
-                let message = format!("invalid regular expression option: \"{flag}\"");
-                return Err(pg_error(INVALID_VALUE, message));
-            }
-        }
-    }
+    let options = parse_regex_options(flags.chars().chain(embedded_flags.chars()))?;
 
     let mut out = String::new();
-    if ignores_case {
+    if options.ignores_case {
         out.push_str("(?i)");
     }
-    if by_lines {
+    if options.by_lines {
         out.push_str("(?m)");
     }
 
     let mut letters = body.chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {
-            _ if is_literal => out.push_str(&escape_regex_char(letter)),
+            _ if options.is_literal => out.push_str(&escape_regex_char(letter)),
             // The expanded syntax ignores whitespace, and comments up to the end of the line.
-            '#' if is_expanded => while letters.next_if(|next| *next != '\n').is_some() {},
-            _ if is_expanded && letter.is_whitespace() => {}
+            '#' if options.is_expanded => while letters.next_if(|next| *next != '\n').is_some() {},
+            _ if options.is_expanded && letter.is_whitespace() => {}
             // In PostgreSQL, `.` matches a newline by default.
-            '.' if !by_lines => out.push_str("(?s:.)"),
+            '.' if !options.by_lines => out.push_str("(?s:.)"),
             '\\' => {
                 let escaped = letters.next().ok_or_else(|| invalid_regex_error(pattern))?;
                 out.push_str(&translate_escape(escaped, &mut letters, pattern)?);
             }
-            '[' => out.push_str(&translate_bracket_expr(&mut letters, by_lines, pattern)?),
+            '[' => out.push_str(&translate_bracket_expr(&mut letters, options.by_lines, pattern)?),
             // Of the groups that start with `(?`, only the non-capturing `(?:` is supported.
             '(' if letters.peek() == Some(&'?') && letters.clone().nth(1) != Some(':') => {
                 return Err(unsupported(
@@ -249,6 +229,41 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
     }
 
     Ok(out)
+}
+
+/// The options that the flags of a regular expression select.
+#[derive(Default)]
+struct RegexOptions {
+    ignores_case: bool,
+    /// Matching is newline-sensitive.
+    by_lines: bool,
+    /// All characters of the pattern are ordinary.
+    is_literal: bool,
+    /// The pattern may contain whitespace and comments.
+    is_expanded: bool,
+}
+
+/// Parses the flags of a regular expression. A later flag overrides an earlier one.
+fn parse_regex_options(flags: impl Iterator<Item = char>) -> Result<RegexOptions> {
+    let mut options = RegexOptions::default();
+    for flag in flags {
+        match flag {
+            'i' | 'c' => options.ignores_case = flag == 'i',
+            'n' | 'm' | 's' => options.by_lines = flag != 's',
+            'x' | 't' => options.is_expanded = flag == 'x',
+            'q' => options.is_literal = true,
+            // The SQL function itself handles the flag that asks for all matches.
+            'g' => {}
+            'b' | 'e' | 'p' | 'w' => {
+                return Err(unsupported(format!("the flag {flag} of regular expressions")));
+            }
+            _ => {
+                let message = format!("invalid regular expression option: \"{flag}\"");
+                return Err(pg_error(INVALID_VALUE, message));
+            }
+        }
+    }
+    Ok(options)
 }
 
 fn escape_regex_char(letter: char) -> String {

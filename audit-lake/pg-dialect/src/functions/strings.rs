@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use datafusion::error::Result;
+use datafusion::error::{DataFusionError, Result};
 use writ_model::sqlstate::{SqlState, TOO_LARGE};
 
 use super::{CallArgs, FunctionEntry, native, ok, per_row};
@@ -287,72 +287,93 @@ fn quote_literal(text: &str) -> String {
 /// Implements `format()`, with specifiers of the form `%[position$][-][width]` followed by `s`, `I`
 /// or `L`.
 fn format<'a>(args: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    const NULL_VALUE_NOT_ALLOWED: SqlState = SqlState("22004");
-
     let Some(pattern) = args.non_null_value(0) else { return Ok(PgValue::Null) };
-    let invalid = |problem: &str| pg_error(INVALID_VALUE, format!("{problem} for format()"));
 
     let mut remaining = pattern.text();
     let mut out = String::new();
     let mut arg_index: usize = 0;
     while let Some((literal, specifier)) = remaining.split_once('%') {
         out.push_str(literal);
+        let (options, type_letter, after_specifier) = split_format_specifier(specifier)?;
+        remaining = after_specifier;
 
-        // Split the specifier into its options and its type letter. `%%` is a percent sign.
-        let options_len = specifier
-            .find(|letter: char| !letter.is_ascii_digit() && !"$-".contains(letter))
-            .ok_or_else(|| invalid("unterminated specifier"))?;
-        let (options, tail) = specifier.split_at(options_len);
-        let type_letter = tail.chars().next().unwrap_or('%');
-        remaining = &tail[type_letter.len_utf8()..];
+        // `%%` is a percent sign.
         if type_letter == '%' && options.is_empty() {
             out.push('%');
             continue;
         }
 
         // An explicit position selects the argument. Otherwise, the next one is used.
-        let mut width = options;
-        if let Some((position, after_position)) = options.split_once('$') {
-            arg_index = position.parse().map_err(|_| invalid("invalid argument position"))?;
-            width = after_position;
+        let width = if let Some((position, width)) = options.split_once('$') {
+            arg_index =
+                position.parse().map_err(|_| format_call_error("invalid argument position"))?;
+            width
         } else {
             arg_index += 1;
-        }
-        // Argument 0 is the pattern itself.
-        let value = match args.values.get(arg_index) {
-            Some(value) if arg_index > 0 => value,
-            _ => return Err(invalid("too few arguments")),
+            options
         };
 
-        let plain = text::format(value, args.arg_type(arg_index), args.zone())?;
-        let formatted = match type_letter {
-            's' => plain.into_owned(),
-            'I' if value.is_null() => {
-                let message = "null values cannot be formatted as an SQL identifier";
-                return Err(pg_error(NULL_VALUE_NOT_ALLOWED, message));
-            }
-            'I' => quote_ident(&plain),
-            'L' if value.is_null() => "NULL".to_owned(),
-            'L' => quote_literal(&plain),
-            '*' => return Err(unsupported("* in format()")),
-            _ => return Err(invalid("unrecognized type specifier")),
-        };
-
-        // Pad the value to the width. The leading zero makes an absent width parse as 0.
-        let width_digits = format!("0{}", width.trim_start_matches('-'));
-        let chars_min: usize = width_digits.parse().map_err(|_| invalid("invalid width"))?;
-        args.check_size_and_cancel(chars_min.saturating_add(out.len() + formatted.len()))?;
-
-        let padding = " ".repeat(chars_min.saturating_sub(formatted.chars().count()));
-        let is_left_aligned = width.starts_with('-');
-        if is_left_aligned {
-            out.extend([formatted, padding]);
-        } else {
-            out.extend([padding, formatted]);
-        }
+        let formatted = format_argument(args, arg_index, type_letter)?;
+        append_padded(args, &mut out, &formatted, width)?;
     }
 
     ok(out + remaining)
+}
+
+/// Splits the text after a `%` into the specifier's options, its type letter, and the rest.
+fn split_format_specifier(specifier: &str) -> Result<(&str, char, &str)> {
+    let options_len = specifier
+        .find(|letter: char| !letter.is_ascii_digit() && !"$-".contains(letter))
+        .ok_or_else(|| format_call_error("unterminated specifier"))?;
+    let (options, tail) = specifier.split_at(options_len);
+    let type_letter = tail.chars().next().unwrap_or('%');
+    Ok((options, type_letter, &tail[type_letter.len_utf8()..]))
+}
+
+/// Formats an argument of `format()` as a string (`s`), an identifier (`I`) or a literal (`L`).
+fn format_argument<'a>(args: &'a CallArgs<'a>, index: usize, type_letter: char) -> Result<String> {
+    const NULL_VALUE_NOT_ALLOWED: SqlState = SqlState("22004");
+
+    // Argument 0 is the pattern itself.
+    let value = match args.values.get(index) {
+        Some(value) if index > 0 => value,
+        _ => return Err(format_call_error("too few arguments")),
+    };
+
+    let plain = text::format(value, args.arg_type(index), args.zone())?;
+    match type_letter {
+        's' => Ok(plain.into_owned()),
+        'I' if value.is_null() => {
+            let message = "null values cannot be formatted as an SQL identifier";
+            Err(pg_error(NULL_VALUE_NOT_ALLOWED, message))
+        }
+        'I' => Ok(quote_ident(&plain)),
+        'L' if value.is_null() => Ok("NULL".to_owned()),
+        'L' => Ok(quote_literal(&plain)),
+        '*' => Err(unsupported("* in format()")),
+        _ => Err(format_call_error("unrecognized type specifier")),
+    }
+}
+
+/// Appends `value` to `out`, padded to the `width` of a specifier. A leading `-` aligns it left.
+fn append_padded(args: &CallArgs<'_>, out: &mut String, value: &str, width: &str) -> Result<()> {
+    // The leading zero makes an absent width parse as 0.
+    let width_digits = format!("0{}", width.trim_start_matches('-'));
+    let chars_min: usize = width_digits.parse().map_err(|_| format_call_error("invalid width"))?;
+    args.check_size_and_cancel(chars_min.saturating_add(out.len() + value.len()))?;
+
+    let padding = " ".repeat(chars_min.saturating_sub(value.chars().count()));
+    if width.starts_with('-') {
+        out.extend([value, padding.as_str()]);
+    } else {
+        out.extend([padding.as_str(), value]);
+    }
+    Ok(())
+}
+
+/// Returns the error for an invalid call of `format()`.
+fn format_call_error(problem: &str) -> DataFusionError {
+    pg_error(INVALID_VALUE, format!("{problem} for format()"))
 }
 
 fn unknown_encoding_error<T>(name: &str) -> Result<T> {

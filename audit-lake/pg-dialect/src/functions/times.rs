@@ -215,62 +215,103 @@ fn parse_datetime_with_template<'a>(args: &'a CallArgs<'a>) -> Result<PgValue<'a
     // The `FM` prefix is ignored. The quoted `T` of ISO 8601 is treated as a separator.
     let input = args.text(0).to_ascii_lowercase();
     let template = args.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-");
-    let mut input = input.trim_ascii();
-    let mut template = template.trim_ascii();
-    let invalid = || template_mismatch_error(args);
-    let is_separator =
-        |letter: char| (letter.is_ascii_punctuation() && letter != '"') || letter == ' ';
 
-    // The fields are year, month, day, hour, minute, second and microseconds.
-    const MONTH_FIELD: usize = 1;
-    let mut fields = [1, 1, 1, 0, 0, 0, 0];
-    let mut is_pm = None;
+    let mut parser = TemplateParser {
+        template: template.trim_ascii(),
+        input: input.trim_ascii(),
+        fields: [1, 1, 1, 0, 0, 0, 0],
+        is_pm: None,
+    };
+    while !parser.template.is_empty() && !parser.input.is_empty() {
+        parser.consume_element(args)?;
+        parser.input = parser.input.trim_ascii_start();
+    }
 
-    // Each iteration consumes one element of the template and the input that matches it.
-    while !template.is_empty() && !input.is_empty() {
-        if let Some((word, field, digits_max)) = match_numeric_pattern(template) {
-            template = &template[word.len()..];
-            let mut digits = input.bytes().take_while(u8::is_ascii_digit).count();
-            if template.starts_with(char::is_alphabetic) {
-                // No separator follows, so further digits belong to the next field.
-                digits = digits.min(digits_max);
-            }
-            if digits > digits_max {
-                return Err(invalid());
-            }
+    fields_to_datetime(args, parser.fields, parser.is_pm)
+}
 
-            let number: i64 = input[..digits].parse().map_err(|_| invalid())?;
-            fields[field] = number_to_datetime_field(word, number, digits)?.ok_or_else(invalid)?;
-            input = &input[digits..];
-        } else if template.starts_with("mon") {
-            let is_abbreviated = !template.starts_with("month");
-            let (month, name_len) = match_month_name(input, is_abbreviated).ok_or_else(invalid)?;
-            fields[MONTH_FIELD] = month;
-            let word = if is_abbreviated { "mon" } else { "month" };
-            template = &template[word.len()..];
-            input = &input[name_len..];
-        } else if template.starts_with("am") || template.starts_with("pm") {
-            if !input.starts_with("am") && !input.starts_with("pm") {
-                return Err(invalid());
-            }
-            is_pm = Some(input.starts_with("pm"));
-            template = &template[2..];
-            input = &input[2..];
-        } else if template.starts_with(is_separator) {
-            // A separator matches any one separator in the input, or none.
-            template = &template[1..];
-            if input.starts_with(|next: char| next.is_ascii_punctuation() || " t".contains(next)) {
-                input = &input[1..];
-            }
+/// Reads a date and time by advancing through a template and its input together.
+struct TemplateParser<'t> {
+    /// The unread part of the template.
+    template: &'t str,
+    /// The unread part of the input.
+    input: &'t str,
+    /// The year, month, day, hour, minute, second and microseconds.
+    fields: [i64; 7],
+    is_pm: Option<bool>,
+}
+
+impl TemplateParser<'_> {
+    /// Consumes the next element of the template, and the input that matches it.
+    fn consume_element(&mut self, args: &CallArgs<'_>) -> Result<()> {
+        let invalid = || template_mismatch_error(args);
+        let is_separator =
+            |letter: char| (letter.is_ascii_punctuation() && letter != '"') || letter == ' ';
+
+        if let Some((word, field, digits_max)) = match_numeric_pattern(self.template) {
+            self.fields[field] = self.consume_number(word, digits_max)?.ok_or_else(invalid)?;
+        } else if self.template.starts_with("mon") {
+            self.consume_month_name().ok_or_else(invalid)?;
+        } else if self.template.starts_with("am") || self.template.starts_with("pm") {
+            self.consume_am_or_pm().ok_or_else(invalid)?;
+        } else if self.template.starts_with(is_separator) {
+            self.consume_separator();
         } else {
             let pattern = quote_for_error(args.text(1));
             return Err(unsupported(format!("the pattern {pattern} for parsing dates and times")));
         }
-
-        input = input.trim_ascii_start();
+        Ok(())
     }
 
-    fields_to_datetime(args, fields, is_pm)
+    /// Consumes the numeric pattern `word`. Returns its value, or `None` if the input does not fit.
+    fn consume_number(&mut self, word: &str, digits_max: usize) -> Result<Option<i64>> {
+        self.template = &self.template[word.len()..];
+        let mut digits = self.input.bytes().take_while(u8::is_ascii_digit).count();
+        if self.template.starts_with(char::is_alphabetic) {
+            // No separator follows, so further digits belong to the next field.
+            digits = digits.min(digits_max);
+        }
+        if digits > digits_max {
+            return Ok(None);
+        }
+
+        let Ok(number) = self.input[..digits].parse::<i64>() else { return Ok(None) };
+        self.input = &self.input[digits..];
+        number_to_datetime_field(word, number, digits)
+    }
+
+    /// Consumes the pattern `mon` or `month`. Returns `None` if the input names no month.
+    fn consume_month_name(&mut self) -> Option<()> {
+        const MONTH_FIELD: usize = 1;
+
+        let is_abbreviated = !self.template.starts_with("month");
+        let (month, name_len) = match_month_name(self.input, is_abbreviated)?;
+        self.fields[MONTH_FIELD] = month;
+
+        let word = if is_abbreviated { "mon" } else { "month" };
+        self.template = &self.template[word.len()..];
+        self.input = &self.input[name_len..];
+        Some(())
+    }
+
+    /// Consumes the pattern `am` or `pm`. Returns `None` if the input has neither word.
+    fn consume_am_or_pm(&mut self) -> Option<()> {
+        if !self.input.starts_with("am") && !self.input.starts_with("pm") {
+            return None;
+        }
+        self.is_pm = Some(self.input.starts_with("pm"));
+        self.template = &self.template[2..];
+        self.input = &self.input[2..];
+        Some(())
+    }
+
+    /// Consumes a separator, which matches any one separator in the input, or none.
+    fn consume_separator(&mut self) {
+        self.template = &self.template[1..];
+        if self.input.starts_with(|next: char| next.is_ascii_punctuation() || " t".contains(next)) {
+            self.input = &self.input[1..];
+        }
+    }
 }
 
 /// Returns the entry for the numeric pattern that starts `template`, as (pattern, field index,

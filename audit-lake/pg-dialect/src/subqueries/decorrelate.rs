@@ -362,22 +362,7 @@ impl Decorrelator<'_> {
         limit: &Limit,
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
-        // The counts must be constants, which DataFusion recognizes only without a cast.
-        let strip_cast = |count: &Expr| match count {
-            Expr::Cast(cast) => cast.expr.clone(),
-            other => Box::new(other.clone()),
-        };
-        let bare_limit = Limit {
-            skip: limit.skip.as_deref().map(strip_cast),
-            fetch: limit.fetch.as_deref().map(strip_cast),
-            input: Arc::clone(&limit.input),
-        };
-        let skip = bare_limit.get_skip_type()?;
-        let fetch = bare_limit.get_fetch_type()?;
-        let (SkipType::Literal(skip), FetchType::Literal(fetch)) = (skip, fetch) else {
-            return Err(unsupported("a non-constant LIMIT in a correlated subquery"));
-        };
-
+        let (skipped_count, last_number) = Self::constant_limit_bounds(limit)?;
         let (input, sort_keys) = match self.append_sort_key_columns(&limit.input)? {
             Some(sorted) => sorted,
             None => (LogicalPlan::clone(&limit.input), Vec::new()),
@@ -394,14 +379,33 @@ impl Decorrelator<'_> {
         let numbered_rows = Builder::from(rows).window([numbering])?;
 
         // Keep the rows whose number is in the limit's range.
-        let last_number = match fetch {
-            Some(fetch) => skip.saturating_add(fetch) as u64,
-            None => u64::MAX,
-        };
         let number = Expr::Column(number_column);
-        let is_after_offset = number.clone().gt(lit(skip as u64));
+        let is_after_offset = number.clone().gt(lit(skipped_count));
         let is_in_range = is_after_offset.and(number.lt_eq(lit(last_number)));
         let outputs = column_exprs(&limit.input).into_iter().chain(domain.key_exprs());
         numbered_rows.filter(is_in_range)?.project(outputs)?.build()
+    }
+
+    /// Returns the number of rows that `limit` skips, and the 1-based number of the last row that
+    /// it keeps. Fails if its counts are not constants.
+    fn constant_limit_bounds(limit: &Limit) -> Result<(u64, u64)> {
+        // DataFusion recognizes a constant only without a cast.
+        let strip_cast = |count: &Expr| match count {
+            Expr::Cast(cast) => cast.expr.clone(),
+            other => Box::new(other.clone()),
+        };
+        let bare_limit = Limit {
+            skip: limit.skip.as_deref().map(strip_cast),
+            fetch: limit.fetch.as_deref().map(strip_cast),
+            input: Arc::clone(&limit.input),
+        };
+        let skip = bare_limit.get_skip_type()?;
+        let fetch = bare_limit.get_fetch_type()?;
+        let (SkipType::Literal(skip), FetchType::Literal(fetch)) = (skip, fetch) else {
+            return Err(unsupported("a non-constant LIMIT in a correlated subquery"));
+        };
+
+        let last_number = fetch.map_or(u64::MAX, |fetch| skip.saturating_add(fetch) as u64);
+        Ok((skip as u64, last_number))
     }
 }

@@ -45,36 +45,41 @@ pub(super) fn rewrite_subqueries_as_joins(
     plan: LogicalPlan,
     types: &TypeResolver,
 ) -> Result<LogicalPlan> {
+    // The readers of each CTE are counted, because several readers must all see the same rows.
     let mut decorrelator = Decorrelator { types, name_count: 0, cte_uses: HashMap::new() };
-    let cte_marker = format!("{SUFFIX_MARKER}with");
+    count_cte_uses(&plan, &mut decorrelator.cte_uses)?;
 
-    // Count how often each CTE is read, because several readers must all see the same rows.
-    let is_whole_plan = true;
-    let mut pending = vec![(plan.clone(), is_whole_plan)];
-    while let Some((part, is_whole_plan)) = pending.pop() {
-        part.apply_with_subqueries(|node| {
-            match node {
-                LogicalPlan::SubqueryAlias(cte) if cte.alias.table().contains(&cte_marker) => {
-                    let name = cte.alias.table().to_owned();
-                    let (use_count, _) = decorrelator.cte_uses.entry(name).or_default();
-                    *use_count += 1;
-                }
-                // Count the recursive term twice, because every iteration reads it again.
-                LogicalPlan::RecursiveQuery(query) if is_whole_plan => {
-                    let is_whole_plan = false;
-                    pending.push((LogicalPlan::clone(&query.recursive_term), is_whole_plan));
-                }
-                _ => {}
-            }
-            Ok(TreeNodeRecursion::Continue)
-        })?;
-    }
+    // Count each recursive term a second time, because every iteration reads it again.
+    plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::RecursiveQuery(query) = node {
+            count_cte_uses(&query.recursive_term, &mut decorrelator.cte_uses)?;
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
 
     // Rewrite from the bottom up, so that inner subqueries are replaced before outer ones.
     let rewritten = plan.transform_up_with_subqueries(|node| {
         decorrelator.rewrite_subqueries_in_node(node).map(Transformed::yes)
     })?;
     Ok(rewritten.data)
+}
+
+/// Adds each reference to a CTE in `plan` to that CTE's count in `uses`.
+fn count_cte_uses(
+    plan: &LogicalPlan,
+    uses: &mut HashMap<String, (usize, MaterializedRows)>,
+) -> Result<()> {
+    let cte_marker = format!("{SUFFIX_MARKER}with");
+    plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::SubqueryAlias(cte) = node
+            && cte.alias.table().contains(&cte_marker)
+        {
+            let (use_count, _) = uses.entry(cte.alias.table().to_owned()).or_default();
+            *use_count += 1;
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(())
 }
 
 struct Decorrelator<'t> {
@@ -328,54 +333,15 @@ impl Decorrelator<'_> {
         rows: &LogicalPlan,
         joined_rows: &mut LogicalPlan,
     ) -> Result<Expr> {
+        // Reduce the subquery's rows to a result and a check value. The check is the row count or,
+        // for a comparison, whether it is NULL for some row.
         let result_column = self.new_unique_column();
         let check_column = self.new_unique_column();
-        let outputs = column_exprs(&plan);
-
-        // `IN` means `= ANY`, and `NOT IN` means `<> ALL`.
-        let (compared, operator, is_any) = match expr {
-            Expr::InSubquery(test) if test.negated => (Some(&test.expr), Operator::NotEq, false),
-            Expr::InSubquery(test) => (Some(&test.expr), Operator::Eq, true),
-            Expr::SetComparison(test) => {
-                (Some(&test.expr), test.op, test.quantifier == SetQuantifier::Any)
-            }
-            _ => (None, Operator::Eq, true),
-        };
-
-        // Reduce the subquery's rows to a result and a check value.
-        let (result_call, check_call) = if let Some(value) = compared {
-            // One true row decides `ANY`, and one false row decides `ALL`. The check tells whether
-            // the comparison is NULL for some row.
-            let holds =
-                self.build_subquery_row_comparison(value, operator, outputs, joined_rows.schema())?;
-            let decides = if is_any { holds.clone() } else { not(holds.clone()) };
-            (bool_or(decides), bool_or(holds.is_null()))
-        } else {
-            // The result is the first value, or true for `EXISTS`. The check is the row count.
-            let is_scalar = matches!(expr, Expr::ScalarSubquery(_));
-            let value = if is_scalar { outputs.into_iter().next() } else { None };
-            (first_value(value.unwrap_or(lit(true)), Vec::new()), count(lit(1_i64)))
-        };
+        let (result_call, check_call) =
+            self.build_result_and_check_calls(expr, &plan, joined_rows.schema())?;
         let calls = [result_call.alias(&result_column.name), check_call.alias(&check_column.name)];
-        let plan = Builder::from(plan).aggregate(Vec::<Expr>::new(), calls)?.build()?;
-
-        // Join the aggregates onto the outer rows. The compared value may contain the result of
-        // another subquery, which only the joined rows have.
-        let reads_joined_column =
-            outer_refs(&plan)?.iter().any(|column| column.name.starts_with(SUFFIX_MARKER));
-        if reads_joined_column {
-            let shared_rows = MaterializedRows::default();
-            *joined_rows =
-                plan_fixups::materialize_if_nondeterministic(joined_rows.clone(), shared_rows)?;
-        }
-        let outer_source = if reads_joined_column { joined_rows.clone() } else { rows.clone() };
-        *joined_rows = self.join_with_correlated_plan(
-            joined_rows.clone(),
-            &outer_source,
-            plan,
-            JoinType::Left,
-            None,
-        )?;
+        let aggregates = Builder::from(plan).aggregate(Vec::<Expr>::new(), calls)?.build()?;
+        self.join_aggregates_onto_rows(aggregates, rows, joined_rows)?;
 
         let result = Expr::Column(result_column);
         let check = Expr::Column(check_column);
@@ -390,8 +356,83 @@ impl Decorrelator<'_> {
             Expr::Exists(test) if test.negated => Ok(not(result.is_true())),
             Expr::Exists(_) => Ok(result.is_true()),
             // If no row decides the comparison, it is NULL if any row gave NULL.
-            _ => when(result, lit(is_any)).when(check, null).otherwise(lit(!is_any)),
+            _ => {
+                let is_any = !Self::is_all_comparison(expr);
+                when(result, lit(is_any)).when(check, null).otherwise(lit(!is_any))
+            }
         }
+    }
+
+    /// Returns true if `expr` is a comparison with `ALL`. That includes `NOT IN`, or `<> ALL`.
+    fn is_all_comparison(expr: &Expr) -> bool {
+        match expr {
+            Expr::InSubquery(test) => test.negated,
+            Expr::SetComparison(test) => test.quantifier != SetQuantifier::Any,
+            _ => false,
+        }
+    }
+
+    /// Builds the two aggregate calls that reduce the rows of the subquery `expr`, whose plan is
+    /// `plan`, to a result and a check value.
+    fn build_result_and_check_calls(
+        &self,
+        expr: &Expr,
+        plan: &LogicalPlan,
+        outer_schema: &DFSchema,
+    ) -> Result<(Expr, Expr)> {
+        let outputs = column_exprs(plan);
+        let (compared, operator) = match expr {
+            Expr::InSubquery(test) if test.negated => (&test.expr, Operator::NotEq),
+            Expr::InSubquery(test) => (&test.expr, Operator::Eq),
+            Expr::SetComparison(test) => (&test.expr, test.op),
+            _ => {
+                // The result is the first value, or true for `EXISTS`. The check is the row count.
+                let is_scalar = matches!(expr, Expr::ScalarSubquery(_));
+                let value = if is_scalar { outputs.into_iter().next() } else { None };
+                let result_call = first_value(value.unwrap_or(lit(true)), Vec::new());
+                return Ok((result_call, count(lit(1_i64))));
+            }
+        };
+
+        // One false row decides `ALL`, and one true row decides `ANY`. The check tells whether the
+        // comparison is NULL for some row.
+        let holds =
+            self.build_subquery_row_comparison(compared, operator, outputs, outer_schema)?;
+        let decides =
+            if Self::is_all_comparison(expr) { not(holds.clone()) } else { holds.clone() };
+        Ok((bool_or(decides), bool_or(holds.is_null())))
+    }
+
+    /// Joins a subquery's `aggregates` onto `joined_rows`. `rows` is the outer input before any
+    /// such join.
+    fn join_aggregates_onto_rows(
+        &mut self,
+        aggregates: LogicalPlan,
+        rows: &LogicalPlan,
+        joined_rows: &mut LogicalPlan,
+    ) -> Result<()> {
+        // A compared value may contain the result of another subquery, which only the joined rows
+        // have.
+        let reads_joined_column =
+            outer_refs(&aggregates)?.iter().any(|column| column.name.starts_with(SUFFIX_MARKER));
+        let outer_source = if reads_joined_column {
+            let shared_rows = MaterializedRows::default();
+            *joined_rows =
+                plan_fixups::materialize_if_nondeterministic(joined_rows.clone(), shared_rows)?;
+            joined_rows.clone()
+        } else {
+            rows.clone()
+        };
+
+        let no_filter = None;
+        *joined_rows = self.join_with_correlated_plan(
+            joined_rows.clone(),
+            &outer_source,
+            aggregates,
+            JoinType::Left,
+            no_filter,
+        )?;
+        Ok(())
     }
 
     /// Builds the comparison between the outer query's `value` and a `row` of the subquery. The
@@ -434,48 +475,16 @@ impl Decorrelator<'_> {
     /// Rewrites a join. Each subquery in its condition is evaluated on the side whose columns it
     /// references.
     fn rewrite_subqueries_in_join(&mut self, join: Join) -> Result<LogicalPlan> {
-        // DataFusion wraps a `LATERAL` input in a subquery node, which is removed here.
-        let unwrap_subquery = |node: LogicalPlan| match node {
-            LogicalPlan::Subquery(wrapper) => {
-                Ok(Transformed::yes(Arc::unwrap_or_clone(wrapper.subquery)))
-            }
-            other => Ok(Transformed::no(other)),
-        };
-        let right = LogicalPlan::clone(&join.right).transform_up(unwrap_subquery)?.data;
+        let right = Self::remove_lateral_wrappers(&join.right)?;
 
         // Without a subquery in the condition, only a `LATERAL` input can need rewriting.
         let Some(filter) = join.filter.clone().filter(contains_subquery) else {
             return self.rewrite_lateral_join(Join { right: Arc::new(right), ..join });
         };
 
-        // Join each subquery's result onto the side that has all the columns it reads.
         let mut sides = [LogicalPlan::clone(&join.left), right];
-        let mut reads_both_sides = false;
-        let evaluate_on_one_side = |part: Expr| {
-            let Some(subquery) = as_subquery(&part) else { return Ok(Transformed::no(part)) };
-
-            // Columns of enclosing queries do not count, but results of other subqueries do.
-            let mut columns_read = outer_refs(&subquery.subquery)?;
-            columns_read.extend(part.column_refs().into_iter().cloned());
-            columns_read.retain(|column| {
-                join.schema.has_column(column) || column.name.starts_with(SUFFIX_MARKER)
-            });
-
-            let has_all_columns = |side: &&mut LogicalPlan| {
-                columns_read.iter().all(|column| side.schema().has_column(column))
-            };
-            let Some(side) = sides.iter_mut().find(has_all_columns) else {
-                reads_both_sides = true;
-                return Ok(Transformed::no(part));
-            };
-
-            let shared_rows = MaterializedRows::default();
-            let rows = plan_fixups::materialize_if_nondeterministic(side.clone(), shared_rows)?;
-            *side = rows.clone();
-            self.replace_subqueries_with_columns(part, &rows, side, SubqueryPosition::Value)
-                .map(Transformed::yes)
-        };
-        let filter = filter.transform_up(evaluate_on_one_side)?.data;
+        let (filter, reads_both_sides) =
+            self.move_subqueries_to_sides(filter, &mut sides, &join.schema)?;
         if reads_both_sides && join.join_type != JoinType::Inner {
             return Err(unsupported("a subquery that reads both sides in the ON of an outer join"));
         }
@@ -497,6 +506,53 @@ impl Decorrelator<'_> {
             plan = self.rewrite_subqueries_in_node(filtered)?;
         }
         Builder::from(plan).project(outputs)?.build()
+    }
+
+    /// Returns `input` without the subquery nodes in which DataFusion wraps a `LATERAL` input.
+    fn remove_lateral_wrappers(input: &LogicalPlan) -> Result<LogicalPlan> {
+        let unwrap_subquery = |node: LogicalPlan| match node {
+            LogicalPlan::Subquery(wrapper) => {
+                Ok(Transformed::yes(Arc::unwrap_or_clone(wrapper.subquery)))
+            }
+            other => Ok(Transformed::no(other)),
+        };
+        Ok(input.clone().transform_up(unwrap_subquery)?.data)
+    }
+
+    /// Joins the result of each subquery in `filter` onto the side that has all the columns it
+    /// reads. Returns the new filter, and whether a subquery remains because it reads both sides.
+    fn move_subqueries_to_sides(
+        &mut self,
+        filter: Expr,
+        sides: &mut [LogicalPlan],
+        join_schema: &DFSchema,
+    ) -> Result<(Expr, bool)> {
+        let mut reads_both_sides = false;
+        let rewritten = filter.transform_up(|part: Expr| {
+            let Some(subquery) = as_subquery(&part) else { return Ok(Transformed::no(part)) };
+
+            // Columns of enclosing queries do not count, but results of other subqueries do.
+            let mut columns_read = outer_refs(&subquery.subquery)?;
+            columns_read.extend(part.column_refs().into_iter().cloned());
+            columns_read.retain(|column| {
+                join_schema.has_column(column) || column.name.starts_with(SUFFIX_MARKER)
+            });
+
+            let has_all_columns = |side: &&mut LogicalPlan| {
+                columns_read.iter().all(|column| side.schema().has_column(column))
+            };
+            let Some(side) = sides.iter_mut().find(has_all_columns) else {
+                reads_both_sides = true;
+                return Ok(Transformed::no(part));
+            };
+
+            let shared_rows = MaterializedRows::default();
+            let rows = plan_fixups::materialize_if_nondeterministic(side.clone(), shared_rows)?;
+            *side = rows.clone();
+            self.replace_subqueries_with_columns(part, &rows, side, SubqueryPosition::Value)
+                .map(Transformed::yes)
+        })?;
+        Ok((rewritten.data, reads_both_sides))
     }
 
     fn rewrite_lateral_join(&mut self, join: Join) -> Result<LogicalPlan> {

@@ -33,31 +33,13 @@ pub(super) fn materialize_if_nondeterministic(
     let mut own_recursions = Vec::new();
     let mut reads_outer_recursion = false;
     plan.apply_with_subqueries(|node| {
-        // Volatile functions can differ between executions, and so can aggregates that depend on
-        // the order of their input.
-        let is_nondeterministic = |part: &Expr| match part {
-            Expr::AggregateFunction(call) => {
-                !ORDER_INDEPENDENT_AGGREGATES.contains(&call.func.name())
-            }
-            other => other.is_volatile_node(),
-        };
-        may_differ |= node.expressions().iter().any(|expr| any_subexpr(expr, is_nondeterministic));
-
+        may_differ |= is_nondeterministic_node(node);
         match node {
             // A lake table and an already materialized plan always give the same rows.
             LogicalPlan::SubqueryAlias(table) if table.alias.schema().is_some() => {
                 return Ok(TreeNodeRecursion::Jump);
             }
             LogicalPlan::Extension(_) => return Ok(TreeNodeRecursion::Jump),
-            // These nodes depend on the order of their input.
-            LogicalPlan::Limit(_)
-            | LogicalPlan::Window(_)
-            | LogicalPlan::Distinct(Distinct::On(_)) => may_differ = true,
-            // So does the rounding of floating-point aggregates.
-            LogicalPlan::Aggregate(aggregate) => {
-                let fields = aggregate.schema.fields();
-                may_differ |= fields.iter().any(|field| field.data_type().is_floating());
-            }
             LogicalPlan::RecursiveQuery(query) => own_recursions.push(query.name.clone()),
             LogicalPlan::TableScan(scan) => {
                 // A scan with an internal name reads the previous iteration of a recursion.
@@ -76,6 +58,29 @@ pub(super) fn materialize_if_nondeterministic(
         return Ok(shared_rows.wrap_in_materialize_node(plan));
     }
     Ok(plan)
+}
+
+/// Returns true if `node` can give different results for the same input rows, because it calls a
+/// volatile function or depends on the order of those rows.
+fn is_nondeterministic_node(node: &LogicalPlan) -> bool {
+    let is_nondeterministic = |part: &Expr| match part {
+        Expr::AggregateFunction(call) => !ORDER_INDEPENDENT_AGGREGATES.contains(&call.func.name()),
+        other => other.is_volatile_node(),
+    };
+    if node.expressions().iter().any(|expr| any_subexpr(expr, is_nondeterministic)) {
+        return true;
+    }
+
+    match node {
+        LogicalPlan::Limit(_) | LogicalPlan::Window(_) | LogicalPlan::Distinct(Distinct::On(_)) => {
+            true
+        }
+        // The rounding of floating-point aggregates depends on the order too.
+        LogicalPlan::Aggregate(aggregate) => {
+            aggregate.schema.fields().iter().any(|field| field.data_type().is_floating())
+        }
+        _ => false,
+    }
 }
 
 impl Decorrelator<'_> {
@@ -226,14 +231,14 @@ impl Decorrelator<'_> {
         &mut self,
         plan: &LogicalPlan,
     ) -> Result<Option<(LogicalPlan, Vec<SortExpr>)>> {
-        // A node either sets the order itself, or passes on the order of one input.
-        let input = match plan {
+        match plan {
+            // These nodes set the order themselves.
             LogicalPlan::Sort(sort) => {
                 let (key_columns, keys) = self.sort_keys_as_columns(&sort.expr);
                 let outputs = column_exprs(&sort.input).into_iter().chain(key_columns);
                 let rows = Builder::from(LogicalPlan::clone(&sort.input)).project(outputs)?;
                 let sorted = rows.sort_with_limit(keys.clone(), sort.fetch)?.build()?;
-                return Ok(Some((sorted, keys)));
+                Ok(Some((sorted, keys)))
             }
             LogicalPlan::Distinct(Distinct::On(distinct))
                 if let Some(order) = &distinct.sort_expr =>
@@ -246,35 +251,52 @@ impl Decorrelator<'_> {
                     distinct.sort_expr.clone(),
                     Arc::clone(&distinct.input),
                 )?;
-                return Ok(Some((LogicalPlan::Distinct(Distinct::On(wider)), keys)));
+                Ok(Some((LogicalPlan::Distinct(Distinct::On(wider)), keys)))
             }
             // All readers of a materialized plan see the same columns, so number the rows above it.
             LogicalPlan::Extension(materialized) => {
-                if self.append_sort_key_columns(materialized.node.inputs()[0])?.is_none() {
-                    return Ok(None);
-                }
-
-                let number_column = self.new_unique_column();
-                let numbering = row_number().alias(&number_column.name);
-                let numbered = Builder::from(plan.clone()).window([numbering])?.build()?;
-                let ascending = true;
-                let nulls_first = false;
-                let key = Expr::Column(number_column).sort(ascending, nulls_first);
-                return Ok(Some((numbered, vec![key])));
+                let is_ordered =
+                    self.append_sort_key_columns(materialized.node.inputs()[0])?.is_some();
+                if is_ordered { self.append_row_number_key(plan).map(Some) } else { Ok(None) }
             }
+            // Any other node can only pass on the order of an input.
+            _ => {
+                let Some(input) = Self::input_whose_order_is_kept(plan) else { return Ok(None) };
+                let Some((wider_input, keys)) = self.append_sort_key_columns(input)? else {
+                    return Ok(None);
+                };
+                pass_sort_keys_through(plan, wider_input, keys).map(Some)
+            }
+        }
+    }
+
+    /// Returns `plan` with an extra column that numbers its rows, and the sort key for that column.
+    fn append_row_number_key(
+        &mut self,
+        plan: &LogicalPlan,
+    ) -> Result<(LogicalPlan, Vec<SortExpr>)> {
+        let number_column = self.new_unique_column();
+        let numbering = row_number().alias(&number_column.name);
+        let numbered = Builder::from(plan.clone()).window([numbering])?.build()?;
+
+        let ascending = true;
+        let nulls_first = false;
+        let key = Expr::Column(number_column).sort(ascending, nulls_first);
+        Ok((numbered, vec![key]))
+    }
+
+    /// Returns the input whose order the node `plan` passes on, if there is one.
+    fn input_whose_order_is_kept(plan: &LogicalPlan) -> Option<&LogicalPlan> {
+        let input = match plan {
             LogicalPlan::Join(join) if join.join_type == JoinType::Left => &join.left,
             // An alias with a schema is a lake table, which has no order.
             LogicalPlan::SubqueryAlias(named) if named.alias.schema().is_none() => &named.input,
             LogicalPlan::Projection(projection) => &projection.input,
             LogicalPlan::Filter(filter) => &filter.input,
             LogicalPlan::Limit(limit) => &limit.input,
-            _ => return Ok(None),
+            _ => return None,
         };
-
-        let Some((input, input_keys)) = self.append_sort_key_columns(input)? else {
-            return Ok(None);
-        };
-        pass_sort_keys_through(plan, input, input_keys).map(Some)
+        Some(input.as_ref())
     }
 
     /// Makes `row_number() OVER ()` and similar calls follow the input order, as in PostgreSQL.

@@ -391,10 +391,7 @@ fn rewrite_function_call(mut function: Function) -> Result<Expr> {
     let mut name = unqualified_builtin_name(&function.name)?;
 
     // Only the functions that build JSON accept a whole row, which they receive in JSON form.
-    let is_json_builder =
-        name.starts_with("json") && (name.contains("_build_") || name.ends_with("_agg"));
-    let makes_json = name.contains("to_json") || is_json_builder;
-    if makes_json {
+    if is_json_building_function(&name) {
         let has_converted_row = row_args_to_json(&mut function);
         if has_converted_row && name == "row_to_json" {
             name = "to_json".to_owned();
@@ -409,10 +406,6 @@ fn rewrite_function_call(mut function: Function) -> Result<Expr> {
 
     // A set-returning function is evaluated as an array, which is then unnested. A marked name
     // comes from a function in `FROM`, whose query does the unnesting itself.
-    let array_function_for = |name: &str| {
-        let entry = SET_RETURNING_FUNCTIONS.iter().find(|(set_name, _)| *set_name == name);
-        entry.map(|(_, array_name)| *array_name)
-    };
     if let Some(unmarked) = name.strip_prefix(SUFFIX_MARKER) {
         return Ok(call(array_function_for(unmarked).unwrap_or(unmarked), arguments));
     }
@@ -422,15 +415,32 @@ fn rewrite_function_call(mut function: Function) -> Result<Expr> {
         return Ok(if name == "regexp_matches" { cast(rows, "text[]") } else { rows });
     }
 
-    // Refuse internal names, and `*_each`, which returns an array here but records in
-    // PostgreSQL.
+    check_callable_by_client(&name)?;
+    Ok(call(&name, arguments))
+}
+
+/// Returns true for the functions that build JSON, such as `to_json` and `json_build_object`.
+fn is_json_building_function(name: &str) -> bool {
+    let is_constructor_or_aggregate =
+        name.starts_with("json") && (name.contains("_build_") || name.ends_with("_agg"));
+    name.contains("to_json") || is_constructor_or_aggregate
+}
+
+/// Returns the function that gives the rows of the set-returning function `name` as an array.
+fn array_function_for(name: &str) -> Option<&'static str> {
+    let entry = SET_RETURNING_FUNCTIONS.iter().find(|(set_name, _)| *set_name == name);
+    entry.map(|(_, array_name)| *array_name)
+}
+
+/// Refuses internal names, and `*_each`, which returns an array here but records in PostgreSQL.
+fn check_callable_by_client(name: &str) -> Result<()> {
     let is_internal = name.contains(' ')
         || !name.starts_with(|first: char| first.is_alphabetic() || first == '_');
     if is_internal || name.contains("_each") {
-        let message = format!("function {} does not exist here", quote_for_error(&name));
+        let message = format!("function {} does not exist here", quote_for_error(name));
         return Err(pg_error(UNDEFINED_FUNCTION, message));
     }
-    Ok(call(&name, arguments))
+    Ok(())
 }
 
 /// Takes the arguments out of a call to the ordinary function `name`. Fails if the call has a

@@ -119,23 +119,33 @@ pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
         return Err(read_only_error());
     }
 
-    // `FETCH FIRST n ROWS` becomes `LIMIT n`, where `n` defaults to 1.
-    if let Some(fetch) = query.fetch.take() {
-        if fetch.with_ties || fetch.percent {
-            return Err(unsupported("FETCH … WITH TIES; write rank()"));
-        }
-        let offset = match query.limit_clause.take() {
-            Some(LimitClause::LimitOffset { limit: Some(_), .. }) => {
-                return Err(pg_error(SYNTAX_ERROR, "multiple LIMIT clauses not allowed"));
-            }
-            Some(LimitClause::LimitOffset { offset, .. }) => offset,
-            _ => None,
-        };
-        let limit = Some(fetch.quantity.unwrap_or_else(|| number_lit(1)));
-        query.limit_clause = Some(LimitClause::LimitOffset { limit, offset, limit_by: Vec::new() });
+    rewrite_fetch_as_limit(query)?;
+    exempt_recursive_ctes_from_wrapping(query);
+    wrap_body_in_select(query)
+}
+
+/// Rewrites `FETCH FIRST n ROWS` as `LIMIT n`, where `n` defaults to 1.
+fn rewrite_fetch_as_limit(query: &mut Query) -> Result<()> {
+    let Some(fetch) = query.fetch.take() else { return Ok(()) };
+    if fetch.with_ties || fetch.percent {
+        return Err(unsupported("FETCH … WITH TIES; write rank()"));
     }
 
-    // A query that reads itself must keep its `UNION` at the top level to be recursive.
+    let offset = match query.limit_clause.take() {
+        Some(LimitClause::LimitOffset { limit: Some(_), .. }) => {
+            return Err(pg_error(SYNTAX_ERROR, "multiple LIMIT clauses not allowed"));
+        }
+        Some(LimitClause::LimitOffset { offset, .. }) => offset,
+        _ => None,
+    };
+    let limit = Some(fetch.quantity.unwrap_or_else(|| number_lit(1)));
+    query.limit_clause = Some(LimitClause::LimitOffset { limit, offset, limit_by: Vec::new() });
+    Ok(())
+}
+
+/// Exempts each `WITH` query that reads itself from wrapping, because it must keep its `UNION` at
+/// the top level to be recursive.
+fn exempt_recursive_ctes_from_wrapping(query: &mut Query) {
     if let Some(with) = &mut query.with
         && with.recursive
     {
@@ -145,18 +155,22 @@ pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
             }
         }
     }
+}
 
-    // Wrap any other body in a `SELECT`. A `settings` clause marks a query as exempt, which also
-    // keeps the inner query from being wrapped again.
+/// Rewrites the query's body as `SELECT * FROM (body)`, unless it is a `SELECT` or is exempt.
+fn wrap_body_in_select(query: &mut Query) -> Result<()> {
+    // A `settings` clause marks a query as exempt.
     let is_exempt = query.settings.is_some();
-    if !is_exempt && !matches!(*query.body, SetExpr::Select(_)) {
-        let body = std::mem::replace(&mut *query.body, placeholder_query_body());
-        let mut inner = query_from_body(body);
-        exempt_query_from_wrapping(&mut inner);
-        let wrapper = parse_query_replacing_table("SELECT * FROM t", derived_table(inner, None))?;
-        query.body = wrapper.body;
+    if is_exempt || matches!(*query.body, SetExpr::Select(_)) {
+        return Ok(());
     }
 
+    // The inner query must not be wrapped again.
+    let body = std::mem::replace(&mut *query.body, placeholder_query_body());
+    let mut inner = query_from_body(body);
+    exempt_query_from_wrapping(&mut inner);
+    let wrapper = parse_query_replacing_table("SELECT * FROM t", derived_table(inner, None))?;
+    query.body = wrapper.body;
     Ok(())
 }
 
@@ -172,65 +186,78 @@ pub(super) fn has_lateral(all: &TableWithJoins) -> bool {
 
 /// Rewrites table functions and catalog views as subqueries.
 pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<()> {
-    // Only function calls continue past this match. `is_numbered` means `WITH ORDINALITY`.
-    let (name, arguments, is_numbered, alias) = match table {
+    match table {
         TableFactor::Table { sample: Some(_), .. }
         | TableFactor::Derived { sample: Some(_), .. } => return Err(unsupported("TABLESAMPLE")),
-        TableFactor::Table { args: None, .. } => return qualify_or_expand_catalog_table(table),
-        TableFactor::Derived { .. } | TableFactor::NestedJoin { .. } => return Ok(()),
+        TableFactor::Table { args: None, .. } => qualify_or_expand_catalog_table(table)?,
+        TableFactor::Derived { .. } | TableFactor::NestedJoin { .. } => {}
         // This alias marks a `generate_series` call that an earlier expansion has produced.
         TableFactor::Table { alias: Some(alias), .. }
-            if alias.name == quoted_ident(SUFFIX_MARKER) =>
-        {
-            return Ok(());
-        }
+            if alias.name == quoted_ident(SUFFIX_MARKER) => {}
+
+        // The parser has three forms for a function call in `FROM`.
         TableFactor::Table { name, args: Some(args), with_ordinality, alias, .. } => {
             let name = unqualified_builtin_name(name)?;
             let arguments = args.args.iter().map(argument_expr).collect::<Result<Vec<_>>>()?;
-            (name, arguments, *with_ordinality, alias.take())
+            *table = function_call_to_subquery(&name, &arguments, *with_ordinality, alias.take())?;
         }
         TableFactor::Function { name, args, with_ordinality, alias, .. } => {
             let name = unqualified_builtin_name(name)?;
             let arguments = args.iter().map(argument_expr).collect::<Result<Vec<_>>>()?;
-            (name, arguments, *with_ordinality, alias.take())
+            *table = function_call_to_subquery(&name, &arguments, *with_ordinality, alias.take())?;
         }
         TableFactor::UNNEST { array_exprs, with_ordinality, alias, with_offset: false, .. } => {
-            ("unnest".to_owned(), std::mem::take(array_exprs), *with_ordinality, alias.take())
+            let arrays = std::mem::take(array_exprs);
+            *table = function_call_to_subquery("unnest", &arrays, *with_ordinality, alias.take())?;
         }
         other => return Err(unsupported(format!("{other} in FROM"))),
-    };
-    let mut alias = alias.unwrap_or_else(|| table_alias(&name, &[]));
+    }
+    Ok(())
+}
 
+/// Builds the subquery that replaces a call of the function `name` in `FROM`. `is_numbered` is true
+/// for `WITH ORDINALITY`.
+fn function_call_to_subquery(
+    name: &str,
+    arguments: &[Expr],
+    is_numbered: bool,
+    alias: Option<TableAlias>,
+) -> Result<TableFactor> {
     // A function whose arguments read columns is implicitly `LATERAL`.
-    let lateral = visit_expressions(&arguments, stop_at_column_reference).is_break();
+    let lateral = arguments
+        .iter()
+        .any(|argument| visit_expressions(argument, stop_at_column_reference).is_break());
 
     // A few catalog functions are defined by a query, like views.
-    let (query, mut columns) = match catalog::view_definition(&format!("pg_catalog.{name}()")) {
+    let (query, columns) = match catalog::view_definition(&format!("pg_catalog.{name}()")) {
         Some(view) => (tokens::parse_query(view)?, Vec::new()),
-        None => table_function_query(&name, &arguments, is_numbered)?,
+        None => table_function_query(name, arguments, is_numbered)?,
     };
 
-    // An unnamed column takes the name of the table, except in the JSON array functions.
-    if let Some(first_column) = columns.first_mut()
-        && first_column.is_empty()
-    {
-        let is_json_elements = name.contains("_array_elements");
-        *first_column = if is_json_elements { "value".to_owned() } else { fold_ident(&alias.name) };
-    }
-
-    // Columns that the alias does not name keep their default names.
-    let aliased_count = alias.columns.len();
-    for column in columns.into_iter().skip(aliased_count) {
-        alias.columns.push(TableAliasColumnDef { name: quoted_ident(column), data_type: None });
-    }
-
-    *table = TableFactor::Derived {
+    let mut alias = alias.unwrap_or_else(|| table_alias(name, &[]));
+    add_default_column_aliases(&mut alias, name, columns);
+    Ok(TableFactor::Derived {
         lateral,
         subquery: Box::new(query),
         alias: Some(alias),
         sample: None,
-    };
-    Ok(())
+    })
+}
+
+/// Extends `alias` with the default names of those `columns` of `function` that it does not name.
+fn add_default_column_aliases(alias: &mut TableAlias, function: &str, mut columns: Vec<String>) {
+    // An unnamed column takes the name of the table, except in the JSON array functions.
+    if let Some(first_column) = columns.first_mut()
+        && first_column.is_empty()
+    {
+        let is_json_elements = function.contains("_array_elements");
+        *first_column = if is_json_elements { "value".to_owned() } else { fold_ident(&alias.name) };
+    }
+
+    let aliased_count = alias.columns.len();
+    for column in columns.into_iter().skip(aliased_count) {
+        alias.columns.push(TableAliasColumnDef { name: quoted_ident(column), data_type: None });
+    }
 }
 
 pub(super) fn argument_expr(argument: &FunctionArg) -> Result<Expr> {
@@ -297,51 +324,72 @@ fn table_function_query(
         return Ok((query, vec![String::new()]));
     }
 
-    // Any other set-returning function is evaluated as one array for each column. The marker in the
-    // function's name asks for the array instead of the rows.
+    // Other set-returning functions are evaluated as one array for each column.
+    if let Some((mut columns, arrays)) = column_names_and_arrays(name, arguments) {
+        let query = unnest_side_by_side(name, &arrays, is_numbered)?;
+        if is_numbered {
+            columns.push("ordinality");
+        }
+        return Ok((query, columns.into_iter().map(str::to_owned).collect()));
+    }
+
+    // The remaining functions are called in a select list.
+    if is_numbered {
+        return Err(unsupported(format!("{name} WITH ORDINALITY")));
+    }
+    let call = Expr::Function(build_function_node(name, arguments.to_vec()));
+    let query = query_from_template("SELECT $1", &[call])?;
+    Ok((query, vec![String::new()]))
+}
+
+/// Returns the column names of a set-returning function, and an array with each column's values.
+/// Returns `None` if the function is not evaluated in this way.
+fn column_names_and_arrays(
+    name: &str,
+    arguments: &[Expr],
+) -> Option<(Vec<&'static str>, Vec<Expr>)> {
+    // The marker in the function's name asks for the array instead of the rows.
     let array_call = |name: &str| {
         Expr::Function(build_function_node(&format!("{SUFFIX_MARKER}{name}"), arguments.to_vec()))
     };
-    let (mut columns, arrays): (Vec<&str>, Vec<Expr>) = match name {
-        "unnest" if arguments.len() > 1 => (vec!["unnest"; arguments.len()], arguments.to_owned()),
-        "unnest" => (vec![""], arguments.to_owned()),
+
+    match name {
+        "unnest" if arguments.len() > 1 => {
+            Some((vec!["unnest"; arguments.len()], arguments.to_owned()))
+        }
+        "unnest" => Some((vec![""], arguments.to_owned())),
         _ if name.starts_with("json") && name.contains("_each") => {
             let json_type = name.split('_').next().unwrap_or(name);
             let keys = array_call(&format!("{json_type}_object_keys"));
-            (vec!["key", "value"], vec![keys, array_call(name)])
+            Some((vec!["key", "value"], vec![keys, array_call(name)]))
         }
         _ if expressions::is_set_returning(name) && name != "regexp_matches" => {
-            (vec![""], vec![array_call(name)])
+            Some((vec![""], vec![array_call(name)]))
         }
-        _ if is_numbered => return Err(unsupported(format!("{name} WITH ORDINALITY"))),
-        _ => {
-            // The remaining functions are called in a select list.
-            let call = Expr::Function(build_function_node(name, arguments.to_vec()));
-            let query = query_from_template("SELECT $1", &[call])?;
-            return Ok((query, vec![String::new()]));
-        }
-    };
+        _ => None,
+    }
+}
 
-    // Unnest the arrays side by side. The subscripts of the first one number the rows.
+/// Builds the query that unnests the `arrays` of the function `name`, with one column for each.
+/// If `is_numbered` is true, a last column numbers the rows.
+fn unnest_side_by_side(name: &str, arrays: &[Expr], is_numbered: bool) -> Result<Query> {
     let mut items: Vec<String> =
         (1..=arrays.len()).map(|number| format!("unnest(${number}) AS c{number}")).collect();
     if is_numbered {
-        let has_several_arguments = name == "unnest" && arguments.len() > 1;
-        if has_several_arguments {
+        if name == "unnest" && arrays.len() > 1 {
             return Err(unsupported("WITH ORDINALITY for several arrays"));
         }
         items.push("generate_subscripts($1, 1)::int8".to_owned());
-        columns.push("ordinality");
     }
 
-    if items.len() > 1 && visit_expressions(&arrays, stop_at_subquery).is_break() {
+    let has_subquery = |array: &Expr| visit_expressions(array, stop_at_subquery).is_break();
+    if items.len() > 1 && arrays.iter().any(has_subquery) {
         return Err(unsupported(format!(
             "a subquery as the argument of {name} with several columns"
         )));
     }
 
-    let query = query_from_template(&format!("SELECT {}", items.join(", ")), &arrays)?;
-    Ok((query, columns.into_iter().map(str::to_owned).collect()))
+    query_from_template(&format!("SELECT {}", items.join(", ")), arrays)
 }
 
 fn build_generate_series_sql(bounds: &[i64]) -> String {

@@ -155,12 +155,35 @@ impl SyntaxRewriter {
 
         // Take out `DISTINCT` and `GROUP BY`, whose keys are resolved by their own rules.
         let mut distinct = select.distinct.take();
+        let group_keys = self.take_and_rewrite_group_keys(select, &items, from)?;
+
+        // The clauses that remain in `select` cannot refer to select list items.
+        self.rewrite_exprs(select)?;
+        let sort_keys = self.rewrite_order_by(order, &items, from)?;
+
+        if let Some(Distinct::On(keys)) = &mut distinct {
+            self.rewrite_distinct_on_keys(keys, &items, &sort_keys)?;
+        }
+
+        select.distinct = distinct;
+        select.group_by = GroupByExpr::Expressions(group_keys, Vec::new());
+        Ok(items)
+    }
+
+    /// Removes the keys of `GROUP BY` from `select`, and returns them rewritten. If all rows form
+    /// one group, extends `HAVING` so that DataFusion creates that group.
+    fn take_and_rewrite_group_keys(
+        &mut self,
+        select: &mut Select,
+        items: &SelectList,
+        from: &NameScope,
+    ) -> Result<Vec<Expr>> {
         let GroupByExpr::Expressions(written_keys, _) = &mut select.group_by else {
             return Err(pg_error(SYNTAX_ERROR, "syntax error: GROUP BY needs its keys"));
         };
         let written_keys = std::mem::take(written_keys);
         let has_group_by = !written_keys.is_empty();
-        let group_keys = self.rewrite_group_by(written_keys, &items, from)?;
+        let group_keys = self.rewrite_group_by(written_keys, items, from)?;
 
         // With `GROUP BY ()` or a bare `HAVING`, all rows form one group. DataFusion creates that
         // group only if there is an aggregate, so one is added.
@@ -173,18 +196,7 @@ impl SyntaxRewriter {
                 None => Some(always_true),
             };
         }
-
-        // The remaining clauses cannot refer to select list items.
-        self.rewrite_exprs(select)?;
-        let sort_keys = self.rewrite_order_by(order, &items, from)?;
-
-        if let Some(Distinct::On(keys)) = &mut distinct {
-            self.rewrite_distinct_on_keys(keys, &items, &sort_keys)?;
-        }
-
-        select.distinct = distinct;
-        select.group_by = GroupByExpr::Expressions(group_keys, Vec::new());
-        Ok(items)
+        Ok(group_keys)
     }
 
     /// Resolves the keys of `DISTINCT ON`, removes duplicates, and orders them like `sort_keys`.

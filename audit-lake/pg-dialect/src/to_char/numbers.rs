@@ -194,33 +194,11 @@ impl NumberPattern {
     /// `digit_positions` is the number of positions before the decimal point, and must be enough
     /// for the number.
     fn format_digits(&self, decimal: &DecimalDigits, digit_positions: usize) -> String {
-        let mut digits = decimal.integer_part.chars();
-        let mut out = String::new();
-        let mut positions_left = digit_positions;
-        let mut has_begun = false;
-
-        // Positions stay blank until the number's first digit or the pattern's first `0`.
-        for place in &self.integer_part {
-            if *place == ',' {
-                out.push(if has_begun { ',' } else { ' ' });
-                continue;
-            }
-
-            let is_inside_number = positions_left <= decimal.integer_part.len();
-            has_begun |= is_inside_number || *place == '0';
-            if is_inside_number {
-                out.push(digits.next().unwrap_or('0'));
-            } else if has_begun {
-                out.push('0');
-            } else {
-                out.push(' ');
-            }
-            positions_left -= 1;
-        }
+        let (mut out, has_integer_digit) = self.format_integer_part(decimal, digit_positions);
 
         let Some(places) = &self.fraction else {
             // If there is no digit at all, the last blank becomes a 0.
-            if !has_begun && !out.is_empty() {
+            if !has_integer_digit && !out.is_empty() {
                 out.pop();
                 out.push('0');
             }
@@ -233,11 +211,39 @@ impl NumberPattern {
             while fraction.ends_with('0') && places.get(fraction.len() - 1) == Some(&'9') {
                 fraction.pop();
             }
-            if !has_begun && fraction.is_empty() {
+            if !has_integer_digit && fraction.is_empty() {
                 out.push('0');
             }
         }
 
         out + "." + &fraction
+    }
+
+    /// Fills the pattern's `digit_positions` before the decimal point, and its group separators.
+    /// Returns the text, and whether it has any digit.
+    fn format_integer_part(
+        &self,
+        decimal: &DecimalDigits,
+        digit_positions: usize,
+    ) -> (String, bool) {
+        let mut digits = decimal.integer_part.chars();
+        let mut out = String::new();
+        let mut positions_left = digit_positions;
+        let mut has_digit = false;
+
+        // Positions stay blank until the number's first digit or the pattern's first `0`.
+        for place in &self.integer_part {
+            if *place == ',' {
+                out.push(if has_digit { ',' } else { ' ' });
+                continue;
+            }
+
+            let is_inside_number = positions_left <= decimal.integer_part.len();
+            has_digit |= is_inside_number || *place == '0';
+            let filler = if has_digit { '0' } else { ' ' };
+            out.push(if is_inside_number { digits.next().unwrap_or('0') } else { filler });
+            positions_left -= 1;
+        }
+        (out, has_digit)
     }
 }

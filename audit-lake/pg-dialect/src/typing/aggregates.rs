@@ -12,7 +12,7 @@ use super::ExprContext;
 use super::conditions::may_raise_runtime_error;
 use crate::error::{INVALID_STATEMENT, INVALID_VALUE, OUT_OF_RANGE, pg_error, unsupported};
 use crate::functions::GROWING_UDF_NAME;
-use crate::values::PgType;
+use crate::values::{PgType, PgValue};
 
 /// Aggregates of two numbers, for which DataFusion's implementation is used directly.
 const BIVARIATE_AGGREGATES: [&str; 12] = [
@@ -215,21 +215,8 @@ impl AggregateInput<'_> {
         }
 
         // `ORDER BY` is passed on only to aggregates whose result depends on it.
-        let mut order = Vec::new();
         let depends_on_order = name.ends_with("_agg") || name.ends_with("_value");
-        if depends_on_order {
-            for key in &self.order {
-                let expr = types.clone_expr_within_budget(&key.expr)?;
-                // The key for `jsonb` is valid only for ordering, but `DISTINCT` also compares
-                // keys.
-                let sortable = if self.is_distinct {
-                    self.context.sort_key(expr)?
-                } else {
-                    self.context.sort_key_with_jsonb(expr)?
-                };
-                order.push(key.with_expr(sortable));
-            }
-        }
+        let order = if depends_on_order { self.build_sort_keys()? } else { Vec::new() };
 
         let function = engine.udaf(name)?;
         let null_treatment = None;
@@ -242,6 +229,22 @@ impl AggregateInput<'_> {
             null_treatment,
         );
         Ok(Expr::AggregateFunction(call))
+    }
+
+    /// Builds the keys by which DataFusion sorts for the aggregate's `ORDER BY`.
+    fn build_sort_keys(&self) -> Result<Vec<SortExpr>> {
+        let mut keys = Vec::new();
+        for key in &self.order {
+            let expr = self.context.types.clone_expr_within_budget(&key.expr)?;
+            // The key for `jsonb` is valid only for ordering, but `DISTINCT` also compares keys.
+            let sortable = if self.is_distinct {
+                self.context.sort_key(expr)?
+            } else {
+                self.context.sort_key_with_jsonb(expr)?
+            };
+            keys.push(key.with_expr(sortable));
+        }
+        Ok(keys)
     }
 
     /// Builds a call to a function that exists only as a window function, such as `rank` or `lag`.
@@ -514,73 +517,109 @@ impl AggregateInput<'_> {
     /// are collected into a sorted array, from which the result is picked.
     fn build_ordered_set_agg(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         let context = self.context;
-        let [key] = &self.order[..] else {
+        let [written_key] = &self.order[..] else {
             return Err(context.undefined_function_error(name, &arguments));
         };
 
-        let kind = context.type_of(&key.expr)?;
-        let value = context.sort_key(key.expr.clone())?;
+        let kind = context.type_of(&written_key.expr)?;
+        let key = written_key.with_expr(context.sort_key(written_key.expr.clone())?);
         let ascending = true;
-        let rows = Self { order: Vec::new(), ..self.non_null_rows_sorted_by(&value, ascending) };
-        let sorted_values = || {
-            let values = rows.datafusion_call("array_agg", std::slice::from_ref(&value))?;
-            let direction = lit(if key.asc { "ASC" } else { "DESC" });
-            context.datafusion_call("array_sort", vec![values, direction])
-        };
-        // An interval is sorted by its length, which must be converted back at the end.
-        let restore_type = |answer: Expr| match kind {
-            PgType::Interval => context.build_call("interval of", vec![answer]),
-            _ => Ok(answer),
-        };
+        let rows = Self { order: Vec::new(), ..self.non_null_rows_sorted_by(&key.expr, ascending) };
 
         // Only `mode` has no argument.
         let Some(fraction) = arguments.pop() else {
-            let mode = context.build_call("mode of", vec![sorted_values()?])?;
-            return restore_type(mode);
+            let mode = context.build_call("mode of", vec![rows.build_sorted_array(&key)?])?;
+            return self.sort_key_to_value(mode, &kind);
         };
         if context.type_of(&fraction)?.element_type().is_some() {
             return self.build_percentile_array(name, fraction);
         }
 
-        // The fraction must be a constant between 0 and 1.
-        let as_float = context.coerce(fraction, &PgType::Float8)?;
-        let Some(fraction) = context.constant_value(&as_float)? else {
+        let fraction = self.require_constant_fraction(name, fraction)?;
+        let count = rows.datafusion_call("count", std::slice::from_ref(&key.expr))?;
+        let count = cast(count, PgType::Float8.to_arrow());
+        let percentile = if name == "percentile_disc" {
+            rows.build_discrete_percentile(&key, count, fraction.float())?
+        } else if kind.is_number() || kind == PgType::Interval {
+            rows.build_continuous_percentile(&key, count, fraction.float())?
+        } else {
+            return Err(
+                context.undefined_function_error(name, std::slice::from_ref(&written_key.expr))
+            );
+        };
+
+        // A NULL fraction gives NULL.
+        let answer = self.sort_key_to_value(percentile, &kind)?;
+        let has_fraction = lit(!fraction.is_null());
+        let has_operand = false;
+        context.build_case(vec![has_fraction, answer, Expr::default()], has_operand)
+    }
+
+    /// Returns the value of a percentile's `fraction`, which must be a constant between 0 and 1.
+    fn require_constant_fraction(&self, name: &str, fraction: Expr) -> Result<PgValue<'static>> {
+        let as_float = self.context.coerce(fraction, &PgType::Float8)?;
+        let Some(fraction) = self.context.constant_value(&as_float)? else {
             return Err(unsupported(format!("{name} with a non-constant fraction")));
         };
         if !(0.0..=1.0).contains(&fraction.float()) {
             let message = format!("percentile value {} is not between 0 and 1", fraction.float());
             return Err(pg_error(OUT_OF_RANGE, message));
         }
+        Ok(fraction)
+    }
 
-        let count = rows.datafusion_call("count", std::slice::from_ref(&value))?;
-        let count = cast(count, PgType::Float8.to_arrow());
-        let value_at = |position: Expr| {
-            let position = cast(position, PgType::Int8.to_arrow());
-            context.datafusion_call("array_element", vec![sorted_values()?, position])
+    /// Picks the first of `count` sorted values whose 1-based position reaches `fraction`.
+    fn build_discrete_percentile(
+        &self,
+        key: &SortExpr,
+        count: Expr,
+        fraction: f64,
+    ) -> Result<Expr> {
+        let position = self.context.datafusion_call("ceil", vec![count * lit(fraction)])?;
+        let position = self.context.datafusion_call("greatest", vec![position, lit(1.0)])?;
+        self.build_sorted_value_at(key, position)
+    }
+
+    /// Interpolates between the two of `count` sorted values that are nearest to `fraction`.
+    /// DataFusion's own function does so to only six digits.
+    fn build_continuous_percentile(
+        &self,
+        key: &SortExpr,
+        count: Expr,
+        fraction: f64,
+    ) -> Result<Expr> {
+        let context = self.context;
+        let float_at = |index: Expr| {
+            let value = self.build_sorted_value_at(key, index + lit(1.0))?;
+            context.coerce(value, &PgType::Float8)
         };
 
-        let answer = if name == "percentile_disc" {
-            // Take the first value whose 1-based position reaches the fraction.
-            let position = context.datafusion_call("ceil", vec![count * lit(fraction.float())])?;
-            let position = context.datafusion_call("greatest", vec![position, lit(1.0)])?;
-            value_at(position)?
-        } else if kind.is_number() || kind == PgType::Interval {
-            // Interpolate between the two nearest values. DataFusion's own function does so to only
-            // six digits.
-            let index = lit(fraction.float()) * (count - lit(1.0));
-            let below = context.datafusion_call("floor", vec![index.clone()])?;
-            let above = context.datafusion_call("ceil", vec![index.clone()])?;
-            let low = context.coerce(value_at(below.clone() + lit(1.0))?, &PgType::Float8)?;
-            let high = context.coerce(value_at(above + lit(1.0))?, &PgType::Float8)?;
-            low.clone() + (index - below) * (high - low)
-        } else {
-            return Err(context.undefined_function_error(name, std::slice::from_ref(&key.expr)));
-        };
+        let index = lit(fraction) * (count - lit(1.0));
+        let below = context.datafusion_call("floor", vec![index.clone()])?;
+        let above = context.datafusion_call("ceil", vec![index.clone()])?;
+        let low = float_at(below.clone())?;
+        let high = float_at(above)?;
+        Ok(low.clone() + (index - below) * (high - low))
+    }
 
-        // A NULL fraction gives NULL.
-        let answer = restore_type(answer)?;
-        let has_fraction = lit(!fraction.is_null());
-        let has_operand = false;
-        context.build_case(vec![has_fraction, answer, Expr::default()], has_operand)
+    /// Picks the value at the 1-based `position` among the sorted values of `key`.
+    fn build_sorted_value_at(&self, key: &SortExpr, position: Expr) -> Result<Expr> {
+        let position = cast(position, PgType::Int8.to_arrow());
+        self.context.datafusion_call("array_element", vec![self.build_sorted_array(key)?, position])
+    }
+
+    /// Collects the values of `key` into an array that is sorted in the key's direction.
+    fn build_sorted_array(&self, key: &SortExpr) -> Result<Expr> {
+        let values = self.datafusion_call("array_agg", std::slice::from_ref(&key.expr))?;
+        let direction = lit(if key.asc { "ASC" } else { "DESC" });
+        self.context.datafusion_call("array_sort", vec![values, direction])
+    }
+
+    /// Converts a sort key back to a value of type `kind`. An interval's key is its length.
+    fn sort_key_to_value(&self, key: Expr, kind: &PgType) -> Result<Expr> {
+        match kind {
+            PgType::Interval => self.context.build_call("interval of", vec![key]),
+            _ => Ok(key),
+        }
     }
 }

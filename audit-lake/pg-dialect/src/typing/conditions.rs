@@ -262,20 +262,25 @@ impl ExprContext<'_> {
     ) -> Result<Expr> {
         // `= ANY` means `IN`, and `<> ALL` means `NOT IN`.
         let in_list_operator = if is_any { "=" } else { "<>" };
-        let is_in_list = operator == in_list_operator
+        if operator == in_list_operator
             && row_constructor_fields(&value).is_none()
-            && !items.is_empty();
-
-        // If the test cannot be an `IN` list, each item gets a comparison of its own.
-        let mut conditions = Vec::new();
-        if !is_in_list {
-            for item in items {
-                let value = self.types.clone_expr_within_budget(&value)?;
-                conditions.push(self.resolve_predicate_call(operator, vec![value, item])?);
-            }
-            return Ok(combine_conditions(conditions, is_any));
+            && !items.is_empty()
+        {
+            let is_negated = !is_any;
+            return self.build_in_list_test(value, items, is_negated);
         }
 
+        // Otherwise, each item gets a comparison of its own.
+        let mut conditions = Vec::new();
+        for item in items {
+            let value = self.types.clone_expr_within_budget(&value)?;
+            conditions.push(self.resolve_predicate_call(operator, vec![value, item])?);
+        }
+        Ok(combine_conditions(conditions, is_any))
+    }
+
+    /// Builds `value IN (items)`, or `value NOT IN (items)` if `is_negated` is true.
+    fn build_in_list_test(self, value: Expr, items: Vec<Expr>, is_negated: bool) -> Result<Expr> {
         // Convert the value and the items to one type.
         let operands = [value].into_iter().chain(items).collect();
         let mut items = self.coerce_to_comparable_type(operands)?;
@@ -286,20 +291,20 @@ impl ExprContext<'_> {
         items.retain(|item| !matches!(self.constant_value(item), Ok(Some(PgValue::Null))));
         let has_null = items.len() < count_with_nulls;
 
+        let mut conditions = Vec::new();
         if !items.is_empty() {
+            // DataFusion's simplifier mishandles NULL in lists, and a column may be NULL.
             let reads_columns =
                 items.iter().any(|item| item.any_column_refs() || item.contains_outer());
-            let is_negated = !is_any;
-            let mut in_list = value.in_list(items, is_negated);
-            if reads_columns {
-                // DataFusion's simplifier mishandles NULL in lists, and a column may be NULL.
-                in_list = hide_from_simplifier(in_list);
-            }
-            conditions.push(in_list);
+            let in_list = value.in_list(items, is_negated);
+            conditions.push(if reads_columns { hide_from_simplifier(in_list) } else { in_list });
         }
         if has_null {
             conditions.push(lit(ScalarValue::Boolean(None)));
         }
+
+        // `IN` needs any of the conditions to hold, and `NOT IN` needs all of them.
+        let is_any = !is_negated;
         Ok(combine_conditions(conditions, is_any))
     }
 
@@ -364,41 +369,11 @@ impl ExprContext<'_> {
         rows: &Subquery,
         is_any: bool,
     ) -> Result<Expr> {
-        // The subquery must have one column for each compared value.
-        let columns: Vec<Expr> = rows.subquery.schema().iter().map(Expr::from).collect();
-        let values = match row_constructor_fields(value) {
-            Some(fields) => fields.to_vec(),
-            None => vec![value.clone()],
-        };
-        if values.len() != columns.len() {
-            let message = format!(
-                "subquery has {} columns, and is compared with {}",
-                columns.len(),
-                values.len()
-            );
-            return Err(pg_error(SYNTAX_ERROR, message));
-        }
-
+        let pairs = Self::pair_values_with_columns(value, rows)?;
         let op = parse_comparison_operator(operator)
             .ok_or_else(|| unsupported(format!("{operator} with the rows of a subquery")))?;
-
-        // Convert each value and its column to a common type.
-        let inner_context = self.types.expr_context_for(rows.subquery.schema());
-        let mut outer_keys = Vec::new();
-        let mut inner_keys = Vec::new();
-        for (value, column) in values.into_iter().zip(columns) {
-            let kinds = [self.type_of(&value)?, inner_context.type_of(&column)?];
-            let Ok(kind) = coercion::common_operand_type(&kinds) else {
-                let nulls =
-                    kinds.map(|kind| typed_literal(&PgValue::Null, &kind).unwrap_or_default());
-                return Err(self.undefined_function_error(operator, &nulls));
-            };
-
-            let value = self.coerce(value, &kind)?;
-            outer_keys.push(self.comparison_key(value)?);
-            let column = inner_context.coerce(column, &kind)?;
-            inner_keys.push(inner_context.comparison_key(column)?);
-        }
+        let (outer_keys, inner_keys) =
+            self.build_subquery_comparison_keys(operator, pairs, rows)?;
 
         // DataFusion compares with a single column, so several keys are packed into a struct.
         let pack_into_one = |mut keys: Vec<Expr>| {
@@ -421,11 +396,55 @@ impl ExprContext<'_> {
         Ok(Expr::SetComparison(SetComparison::new(outer_row, subquery, op, quantifier)))
     }
 
+    /// Pairs `value`, or each of its fields if it is a row, with a column of the subquery `rows`.
+    /// Fails if their numbers differ.
+    fn pair_values_with_columns(value: &Expr, rows: &Subquery) -> Result<Vec<(Expr, Expr)>> {
+        let columns: Vec<Expr> = rows.subquery.schema().iter().map(Expr::from).collect();
+        let values = match row_constructor_fields(value) {
+            Some(fields) => fields.to_vec(),
+            None => vec![value.clone()],
+        };
+        if values.len() != columns.len() {
+            let message = format!(
+                "subquery has {} columns, and is compared with {}",
+                columns.len(),
+                values.len()
+            );
+            return Err(pg_error(SYNTAX_ERROR, message));
+        }
+        Ok(values.into_iter().zip(columns).collect())
+    }
+
+    /// Converts each pair of an outer value and a column of `rows` to a common type. Returns the
+    /// comparison keys of the values, and those of the columns.
+    fn build_subquery_comparison_keys(
+        self,
+        operator: &str,
+        pairs: Vec<(Expr, Expr)>,
+        rows: &Subquery,
+    ) -> Result<(Vec<Expr>, Vec<Expr>)> {
+        let inner_context = self.types.expr_context_for(rows.subquery.schema());
+        let mut outer_keys = Vec::new();
+        let mut inner_keys = Vec::new();
+        for (value, column) in pairs {
+            let kinds = [self.type_of(&value)?, inner_context.type_of(&column)?];
+            let Ok(kind) = coercion::common_operand_type(&kinds) else {
+                let nulls =
+                    kinds.map(|kind| typed_literal(&PgValue::Null, &kind).unwrap_or_default());
+                return Err(self.undefined_function_error(operator, &nulls));
+            };
+
+            let value = self.coerce(value, &kind)?;
+            outer_keys.push(self.comparison_key(value)?);
+            let column = inner_context.coerce(column, &kind)?;
+            inner_keys.push(inner_context.comparison_key(column)?);
+        }
+        Ok((outer_keys, inner_keys))
+    }
+
     /// Builds a `LIKE` match (`~~`) or a regular expression match (`~`). A leading `!` in
     /// `operator` negates the match, and a trailing `*` makes it ignore case.
     fn build_pattern_match(self, operator: &str, text: Expr, pattern: Expr) -> Result<Expr> {
-        const INVALID_ESCAPE_SEQUENCE: SqlState = SqlState("22025");
-
         let operands = [text, pattern];
         let kinds = self.types_of(&operands)?;
         if kinds.iter().any(|kind| !kind.can_implicitly_cast_to(&PgType::Text)) {
@@ -435,30 +454,40 @@ impl ExprContext<'_> {
         let [text, pattern] = operands;
         let text = self.coerce(text, &PgType::Text)?;
         let pattern = self.coerce(pattern, &PgType::Text)?;
-        let is_negated = operator.starts_with('!');
-        let ignores_case = operator.ends_with('*');
-        let constant_pattern = self.as_string_constant(&pattern)?;
+        if operator.contains("~~") {
+            self.build_like_match(operator, text, pattern)
+        } else {
+            self.build_regex_match(operator, text, pattern)
+        }
+    }
 
-        let is_like = operator.contains("~~");
-        if is_like {
-            if let Some(constant) = &constant_pattern {
-                // With an odd number of backslashes at the end, the last one escapes nothing.
-                let trailing_escapes =
-                    constant.bytes().rev().take_while(|byte| *byte == b'\\').count();
-                if trailing_escapes % 2 == 1 {
-                    let message = "LIKE pattern must not end with escape character";
-                    return Err(pg_error(INVALID_ESCAPE_SEQUENCE, message));
-                }
+    /// Builds a match of two `text` values with one of the `LIKE` operators, such as `!~~*`.
+    fn build_like_match(self, operator: &str, text: Expr, pattern: Expr) -> Result<Expr> {
+        const INVALID_ESCAPE_SEQUENCE: SqlState = SqlState("22025");
+
+        if let Some(constant) = self.as_string_constant(&pattern)? {
+            // With an odd number of backslashes at the end, the last one escapes nothing.
+            let trailing_escapes = constant.bytes().rev().take_while(|byte| *byte == b'\\').count();
+            if trailing_escapes % 2 == 1 {
+                let message = "LIKE pattern must not end with escape character";
+                return Err(pg_error(INVALID_ESCAPE_SEQUENCE, message));
             }
-            let like = Like::new(is_negated, Box::new(text), Box::new(pattern), None, ignores_case);
-            return Ok(Expr::Like(like));
         }
 
-        let flags = if ignores_case { "i" } else { "" };
-        let translated = match constant_pattern {
+        let is_negated = operator.starts_with('!');
+        let ignores_case = operator.ends_with('*');
+        let like = Like::new(is_negated, Box::new(text), Box::new(pattern), None, ignores_case);
+        Ok(Expr::Like(like))
+    }
+
+    /// Builds a match of two `text` values with a regular expression operator, such as `!~*`.
+    fn build_regex_match(self, operator: &str, text: Expr, pattern: Expr) -> Result<Expr> {
+        let flags = if operator.ends_with('*') { "i" } else { "" };
+        let translated = match self.as_string_constant(&pattern)? {
             Some(constant) => Some(patterns::validate_and_translate_regex(&constant, flags)?),
             None => None,
         };
+
         // A constant pattern can use DataFusion's own operator, unless it may match a backslash.
         // DataFusion turns simple regular expressions into LIKE, where that would be an escape.
         let is_match = match translated {
@@ -467,7 +496,7 @@ impl ExprContext<'_> {
             }
             _ => self.build_call(operator.trim_start_matches('!'), vec![text, pattern])?,
         };
-        Ok(if is_negated { not(is_match) } else { is_match })
+        Ok(if operator.starts_with('!') { not(is_match) } else { is_match })
     }
 
     /// Builds `AND` or `OR` with short-circuit behavior. In `n <> 0 AND 10 / n > 1`, PostgreSQL
@@ -492,10 +521,25 @@ impl ExprContext<'_> {
             return Ok(binary_expr(left, op, right));
         }
 
-        // A guard is a copy of a preceding condition, so it must be safe to evaluate twice.
+        // The guards repeat conditions of the left side. The right side becomes
+        // `CASE WHEN the guards have not decided the result THEN right END`.
+        let guards = self.copy_guard_conditions(&left, op, &right)?;
+        if !guards.is_empty() {
+            let is_or = !is_and;
+            let guard = combine_conditions(guards, is_or);
+            let is_undecided = if is_and { guard.is_not_false() } else { guard.is_not_true() };
+            let has_operand = false;
+            right = self.build_case(vec![is_undecided, right, Expr::default()], has_operand)?;
+        }
+        Ok(binary_expr(left, op, right))
+    }
+
+    /// Copies the operands of `op` in `left` that can guard the evaluation of `right`. A guard must
+    /// be safe to evaluate twice.
+    fn copy_guard_conditions(self, left: &Expr, op: Operator, right: &Expr) -> Result<Vec<Expr>> {
         let right_columns: HashSet<_> = right.column_refs();
         let mut guards = Vec::new();
-        for condition in last_operands(&left, op) {
+        for condition in last_operands(left, op) {
             // A guard on other tables would keep DataFusion from finding the join keys.
             let reads_same_tables = condition
                 .column_refs()
@@ -509,16 +553,7 @@ impl ExprContext<'_> {
                 guards.push(self.types.clone_expr_within_budget(condition)?);
             }
         }
-
-        // Evaluate the right side only if the guards have not already decided the result.
-        if !guards.is_empty() {
-            let is_or = !is_and;
-            let guard = combine_conditions(guards, is_or);
-            let is_undecided = if is_and { guard.is_not_false() } else { guard.is_not_true() };
-            let has_operand = false;
-            right = self.build_case(vec![is_undecided, right, Expr::default()], has_operand)?;
-        }
-        Ok(binary_expr(left, op, right))
+        Ok(guards)
     }
 }
 

@@ -365,18 +365,8 @@ impl ExprContext<'_> {
         let kinds = self.types_of(&arguments)?;
         let function = functions::resolve_overload(name, &kinds)
             .ok_or_else(|| self.undefined_function_error(name, &arguments))?;
-
-        // All array and element parameters share one element type.
-        let mut item_types = Vec::new();
-        for (index, kind) in kinds.iter().enumerate() {
-            match function.param_type(index) {
-                Some(SignatureType::List) => item_types.extend(kind.element_type().cloned()),
-                Some(SignatureType::Item) => item_types.push(kind.clone()),
-                _ => {}
-            }
-        }
-        let item_type = coercion::common_type(item_types)
-            .map_err(|_| self.undefined_function_error(name, &arguments))?;
+        let item_type = Self::shared_element_type(function, &kinds)
+            .ok_or_else(|| self.undefined_function_error(name, &arguments))?;
 
         // Convert each argument to the type of its parameter.
         let mut coerced = Vec::new();
@@ -411,6 +401,20 @@ impl ExprContext<'_> {
             }
             FunctionImpl::Engine(name) => self.datafusion_call(name, coerced),
         }
+    }
+
+    /// Returns the element type that all array and element parameters of `function` share, given
+    /// arguments of the types `kinds`. Returns `None` if they have no common type.
+    fn shared_element_type(function: &FunctionOverload, kinds: &[PgType]) -> Option<PgType> {
+        let mut item_types = Vec::new();
+        for (index, kind) in kinds.iter().enumerate() {
+            match function.param_type(index) {
+                Some(SignatureType::List) => item_types.extend(kind.element_type().cloned()),
+                Some(SignatureType::Item) => item_types.push(kind.clone()),
+                _ => {}
+            }
+        }
+        coercion::common_type(item_types).ok()
     }
 
     /// Casts a `timestamptz` to the session's time zone. DataFusion and `to_char` take the zone

@@ -138,44 +138,18 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
             format!("invalid input syntax for type {kind}: {}", quote_for_error(text)),
         )
     };
-    let not_constant =
-        || unsupported(format!("{} as a time that is not a constant", quote_for_error(text)));
 
     // A keyword gives the whole date at once. Other words are collected in `parts`.
     let mut parts = DateTimeParts::default();
     let mut keyword_date = None;
     let lower = text.trim_ascii().to_ascii_lowercase();
     for word in lower.split([' ', ',', '\t', '\n']).filter(|word| !word.is_empty()) {
-        match word {
-            "infinity" | "-infinity" | "bc" => {
-                return Err(unsupported(format!("the time {}", quote_for_error(text))));
-            }
-            "epoch" => {
-                keyword_date = Some(0);
-                parts.zone = Some(PgTimeZone::UTC);
-            }
-            "now" => {
-                let utc_now = now.ok_or_else(not_constant)?;
-                let local_now = zone.to_local(utc_now);
-                keyword_date = Some(local_now.div_euclid(DAY) * DAY);
-                parts.time_of_day = Some(local_now.rem_euclid(DAY));
-                parts.zone = Some(PgTimeZone::Fixed(zone.utc_offset_at(utc_now)));
-            }
-            "yesterday" | "today" | "tomorrow" => {
-                let utc_now = now.ok_or_else(not_constant)?;
-                let today = zone.to_local(utc_now).div_euclid(DAY);
-                let day = match word {
-                    "yesterday" => today - 1,
-                    "tomorrow" => today + 1,
-                    _ => today,
-                };
-                keyword_date = Some(day * DAY);
-            }
-            _ => {
-                // `None` is a syntax error. An inner error is a field that is out of range.
-                let range_check = parts.parse_word(word).ok_or_else(invalid)?;
-                range_check?;
-            }
+        if let Some(date) = parse_date_keyword(&mut parts, word, text, zone, now)? {
+            keyword_date = Some(date);
+        } else {
+            // `None` is a syntax error. An inner error is a field that is out of range.
+            let range_check = parts.parse_word(word).ok_or_else(invalid)?;
+            range_check?;
         }
     }
 
@@ -197,6 +171,43 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
             check_timestamp_range(input_zone.to_utc(local))
         }
     }
+}
+
+/// Returns the midnight of the date that a keyword such as `today` names, or `None` for any other
+/// `word`. A time or zone that the keyword implies is stored in `parts`. `text` is the whole input,
+/// for error messages.
+fn parse_date_keyword(
+    parts: &mut DateTimeParts,
+    word: &str,
+    text: &str,
+    zone: PgTimeZone,
+    now: Option<i64>,
+) -> Result<Option<i64>> {
+    let not_constant =
+        || unsupported(format!("{} as a time that is not a constant", quote_for_error(text)));
+    let today = || now.map(|utc| zone.to_local(utc).div_euclid(DAY)).ok_or_else(not_constant);
+
+    let day = match word {
+        "infinity" | "-infinity" | "bc" => {
+            return Err(unsupported(format!("the time {}", quote_for_error(text))));
+        }
+        "epoch" => {
+            parts.zone = Some(PgTimeZone::UTC);
+            0
+        }
+        "now" => {
+            let utc_now = now.ok_or_else(not_constant)?;
+            let local_now = zone.to_local(utc_now);
+            parts.time_of_day = Some(local_now.rem_euclid(DAY));
+            parts.zone = Some(PgTimeZone::Fixed(zone.utc_offset_at(utc_now)));
+            local_now.div_euclid(DAY)
+        }
+        "yesterday" => today()? - 1,
+        "today" => today()?,
+        "tomorrow" => today()? + 1,
+        _ => return Ok(None),
+    };
+    Ok(Some(day * DAY))
 }
 
 fn parse_number_and_digit_count(digits: &str) -> Option<(i64, usize)> {

@@ -4,6 +4,7 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use bytes::BytesMut;
 use datafusion::error::DataFusionError;
 use pgwire::messages::data::{FieldDescription, RowDescription};
 use pgwire::messages::response::{CommandComplete, ErrorResponse};
@@ -94,32 +95,48 @@ impl ClientConnection {
             self.stream.skip_message().await?;
             return Ok(Some(ClientInput::Skipped));
         }
+        if is_long {
+            return self.read_long_message(kind, memory_needed, quota, interrupted).await;
+        }
 
-        // A long message waits for memory from the person's quota before it is read.
-        let mut message = if is_long {
-            self.flush().await?;
-            let reserve_and_read = async {
-                let permit = quota.received.reserve(memory_needed).await;
-                let message = self.stream.read_raw_message().await;
-                (permit, message)
-            };
-            tokio::select! {
-                biased;
-                (permit, message) = reserve_and_read => {
-                    self.permit = permit;
-                    message?
-                }
-                error = interrupted => {
-                    // A body that begins with a NUL byte begins with an empty name.
-                    let first_body_byte = self.stream.skip_message().await?;
-                    let is_unnamed = first_body_byte == Some(0);
-                    return Ok(Some(ClientInput::Ended { kind, is_unnamed, error }));
-                }
-            }
-        } else {
-            self.stream.read_raw_message().await?
+        let message = self.stream.read_raw_message().await?;
+        self.decode_or_reject(message).await
+    }
+
+    /// Reads a long message of type `kind` once the person's `quota` has the memory for it. Skips
+    /// the message if `interrupted` completes first.
+    async fn read_long_message(
+        &mut self,
+        kind: u8,
+        memory_needed: usize,
+        quota: &PersonQuota,
+        interrupted: impl Future<Output = DataFusionError>,
+    ) -> io::Result<Option<ClientInput>> {
+        self.flush().await?;
+        let reserve_and_read = async {
+            let permit = quota.received.reserve(memory_needed).await;
+            let message = self.stream.read_raw_message().await;
+            (permit, message)
         };
 
+        let message = tokio::select! {
+            biased;
+            (permit, message) = reserve_and_read => {
+                self.permit = permit;
+                message?
+            }
+            error = interrupted => {
+                // A body that begins with a NUL byte begins with an empty name.
+                let first_body_byte = self.stream.skip_message().await?;
+                let is_unnamed = first_body_byte == Some(0);
+                return Ok(Some(ClientInput::Ended { kind, is_unnamed, error }));
+            }
+        };
+        self.decode_or_reject(message).await
+    }
+
+    /// Decodes a complete message, or rejects it if it is malformed.
+    async fn decode_or_reject(&mut self, mut message: BytesMut) -> io::Result<Option<ClientInput>> {
         // pgwire panics on a message that is shorter than its fields.
         let decode = || PgWireFrontendMessage::decode(&mut message, &self.context);
         match catch_unwind(AssertUnwindSafe(decode)) {

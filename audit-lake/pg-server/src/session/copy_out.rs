@@ -246,38 +246,61 @@ pub(super) async fn send_rows(
         caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, line.as_bytes());
     }
 
-    // Drivers expect the binary header in the same message as the first row.
-    let (binary_header, binary_trailer) = BINARY_HEADER_AND_TRAILER;
-    let mut body = BytesMut::new();
-    if is_binary {
-        body.extend_from_slice(binary_header);
-    }
+    let count = if is_binary {
+        send_binary_rows(rows, zone, caller).await?
+    } else {
+        send_text_rows(rows, options, &force_quote, zone, caller).await?
+    };
 
-    // Each row is one `CopyData` message.
+    let done = PgWireBackendMessage::CopyDone(CopyDone::new());
+    caller.queue_report_and_get_stream().queue_message(&done);
+    Ok(count)
+}
+
+/// Sends each row as one line of text or CSV in a `CopyData` message, and returns their number.
+async fn send_text_rows(
+    rows: &mut ResultRows,
+    options: &CopyOutOptions,
+    force_quote: &[bool],
+    zone: PgTimeZone,
+    caller: &mut SessionConnection,
+) -> Result<u64> {
+    let mut count = 0;
+    while let Some(row) = rows.advance_to_next_row(zone, caller).await? {
+        let line = options.format_line(&rows.row_as_text(row)?, force_quote);
+        caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, line.as_bytes());
+        drop(line);
+        caller.queue_report_and_get_stream().flush_if_full().await?;
+        count += 1;
+    }
+    Ok(count)
+}
+
+/// Sends each row in the binary format in a `CopyData` message, and returns their number.
+async fn send_binary_rows(
+    rows: &mut ResultRows,
+    zone: PgTimeZone,
+    caller: &mut SessionConnection,
+) -> Result<u64> {
+    // Drivers expect the header in the same message as the first row.
+    let (header, trailer) = BINARY_HEADER_AND_TRAILER;
+    let mut body = BytesMut::new();
+    body.extend_from_slice(header);
+
     let mut count = 0;
     let binary_format_code = 1;
-    let binary_formats = FormatCodes(vec![binary_format_code]);
+    let formats = FormatCodes(vec![binary_format_code]);
     while let Some(row) = rows.advance_to_next_row(zone, caller).await? {
-        if is_binary {
-            rows.write_data_row(row, &binary_formats, &mut body)?;
-        } else {
-            let fields = rows.row_as_text(row)?;
-            let line = options.format_line(&fields, &force_quote);
-            body.extend_from_slice(line.as_bytes());
-        }
+        rows.write_data_row(row, &formats, &mut body)?;
         caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, &body);
         caller.queue_report_and_get_stream().flush_if_full().await?;
         body.clear();
         count += 1;
     }
 
-    // If there were no rows, the binary header is still in `body` and goes out with the trailer.
-    if is_binary {
-        body.extend_from_slice(binary_trailer);
-        caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, &body);
-    }
-    let done = PgWireBackendMessage::CopyDone(CopyDone::new());
-    caller.queue_report_and_get_stream().queue_message(&done);
+    // If there were no rows, the header is still in `body` and goes out with the trailer.
+    body.extend_from_slice(trailer);
+    caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, &body);
     Ok(count)
 }
 

@@ -235,23 +235,9 @@ impl Session {
             SnapshotChoice::Newest
         };
         let planned = self.plan_statement(&statement, &values, parameter_formats, snapshot).await?;
+        // Only a query has a plan. The portal of any other command is already complete.
         let Some((query, summary)) = planned else { return Ok(portal) };
-
-        if summary.parameters.len() > values.len() {
-            let message = format!("there is no parameter ${}", summary.parameters.len());
-            return Err(pg_error(SqlState("42P02"), message));
-        }
-
-        // The client may rely on the column types that were described for the statement.
-        if let Some(described) = &statement.columns {
-            for ((_, described_kind), (_, kind)) in described.iter().zip(&summary.columns) {
-                if described_kind.to_wire() != kind.to_wire() {
-                    return Err(writ_lake_pg_dialect::error::unsupported(
-                        "a statement whose result column types change with these parameter values; write a cast",
-                    ));
-                }
-            }
-        }
+        Self::check_plan_fits_binding(&summary, &statement, values.len())?;
 
         // If this query has pinned a snapshot, the rest of the transaction uses it too.
         if summary.snapshot.is_some() {
@@ -261,6 +247,29 @@ impl Session {
         portal.rows = Some(query);
         portal.changes = summary.changes;
         Ok(portal)
+    }
+
+    /// Checks that a plan needs no more than `value_count` parameter values, and that it has the
+    /// column types that were described for `statement`, on which the client may rely.
+    fn check_plan_fits_binding(
+        summary: &PlanSummary,
+        statement: &PreparedStatement,
+        value_count: usize,
+    ) -> Result<()> {
+        if summary.parameters.len() > value_count {
+            let message = format!("there is no parameter ${}", summary.parameters.len());
+            return Err(pg_error(SqlState("42P02"), message));
+        }
+
+        let Some(described) = &statement.columns else { return Ok(()) };
+        for ((_, described_kind), (_, kind)) in described.iter().zip(&summary.columns) {
+            if described_kind.to_wire() != kind.to_wire() {
+                return Err(writ_lake_pg_dialect::error::unsupported(
+                    "a statement whose result column types change with these parameter values; write a cast",
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Charges a prepared statement or portal to the person's memory quota. A short unnamed one is

@@ -182,61 +182,69 @@ impl RunnerConnection {
     async fn send_request_and_await_reply(
         &mut self,
         request: &(impl serde::Serialize + Sync),
-        mut destination: Option<(&mut ClientConnection, &mut bool)>,
+        destination: Option<(&mut ClientConnection, &mut bool)>,
     ) -> Result<RunnerReply, RunnerFailure> {
         let (stream, lease) = self.inner.as_mut().ok_or(RunnerFailure::Lost)?;
         let lease = lease.as_ref();
+        let quota = &self.dispatcher.quota;
 
-        let _statement_slot = self.dispatcher.quota.acquire_statement_slot().await;
+        let _statement_slot = quota.acquire_statement_slot().await;
         self.is_busy = true;
         runner_protocol::queue_message(stream, request);
-
-        let forward_until_reply = async {
-            loop {
-                // A long message for the client waits for memory from the person's quota.
-                let permit = match stream.peek_header().await {
-                    Ok((_, bytes)) if bytes > LONG_MESSAGE_BYTES && destination.is_some() => {
-                        self.dispatcher.quota.sent.reserve(bytes).await
-                    }
-                    _ => None,
-                };
-                let Ok((kind, body)) = stream.next_message().await else {
-                    return Err(diagnose_lost_runner(lease).await);
-                };
-
-                if kind == RUNNER_MESSAGE_TYPE {
-                    // Every reply is final except `Reads`, a notice that the query reads the lake.
-                    let reply: RunnerReply =
-                        serde_json::from_slice(&body).map_err(runner_unavailable_failure)?;
-                    if !matches!(reply, RunnerReply::Reads) {
-                        return Ok(reply);
-                    }
-                    if let Some((client, _)) = &mut destination {
-                        client.send_lake_read_report().await.map_err(DataFusionError::from)?;
-                    }
-                } else if let Some((client, has_sent_rows)) = &mut destination {
-                    // Any other message is result data, which is forwarded unchanged.
-                    **has_sent_rows = true;
-                    client.queue_report_and_get_stream().queue_raw_message(kind, &body);
-                    drop(body);
-                    client.queue_report_and_get_stream().permit = permit;
-                    let flushed = client.queue_report_and_get_stream().flush_if_full().await;
-                    flushed.map_err(DataFusionError::from)?;
-                }
-            }
-        };
 
         // Abort the statement if its runner uses too much memory.
         let memory_sizes =
             || lease.map_or_else(ResidentSizes::default, RunnerLease::resident_memory_sizes);
         let reply = tokio::select! {
-            reply = forward_until_reply => reply?,
+            reply = Self::forward_until_reply(stream, lease, quota, destination) => reply?,
             () = wait_until_over_limit(memory_sizes) => return Err(out_of_memory_failure()),
         };
 
         stream.free_empty_buffers();
         self.is_busy = false;
         Ok(reply)
+    }
+
+    /// Reads the runner's messages from `stream` until its final reply, and returns that. Result
+    /// data goes to the client in `destination`, whose flag then records that rows were sent.
+    async fn forward_until_reply(
+        stream: &mut MessageStream,
+        lease: Option<&RunnerLease>,
+        quota: &PersonQuota,
+        mut destination: Option<(&mut ClientConnection, &mut bool)>,
+    ) -> Result<RunnerReply, RunnerFailure> {
+        loop {
+            // A long message for the client waits for memory from the person's quota.
+            let memory_permit = match stream.peek_header().await {
+                Ok((_, bytes)) if bytes > LONG_MESSAGE_BYTES && destination.is_some() => {
+                    quota.sent.reserve(bytes).await
+                }
+                _ => None,
+            };
+            let Ok((kind, body)) = stream.next_message().await else {
+                return Err(diagnose_lost_runner(lease).await);
+            };
+
+            if kind == RUNNER_MESSAGE_TYPE {
+                // Every reply is final except `Reads`, a notice that the query reads the lake.
+                let reply: RunnerReply =
+                    serde_json::from_slice(&body).map_err(runner_unavailable_failure)?;
+                if !matches!(reply, RunnerReply::Reads) {
+                    return Ok(reply);
+                }
+                if let Some((client, _)) = &mut destination {
+                    client.send_lake_read_report().await.map_err(DataFusionError::from)?;
+                }
+            } else if let Some((client, has_sent_rows)) = &mut destination {
+                // Any other message is result data, which is forwarded unchanged.
+                **has_sent_rows = true;
+                client.queue_report_and_get_stream().queue_raw_message(kind, &body);
+                drop(body);
+                client.queue_report_and_get_stream().permit = memory_permit;
+                let flushed = client.queue_report_and_get_stream().flush_if_full().await;
+                flushed.map_err(DataFusionError::from)?;
+            }
+        }
     }
 
     /// Opens a connection and sends its first request, retrying if the runner is lost. Returns the

@@ -265,25 +265,33 @@ async fn start_plan_retrying_join_oom(
         has_hash_join_failed |= is_out_of_memory(&result, HASH_JOIN_OOM_MARKER);
     }
 
-    // Fall back to small batches, because rows that were not measured may be longer.
-    let mut batch_sizes = Vec::new();
-    let measured_batch_rows = MERGE_JOIN_BATCH_BYTES / row_bytes;
-    if measured_batch_rows > MERGE_JOIN_BATCH_ROWS {
-        batch_sizes.push(measured_batch_rows);
-    }
-    batch_sizes.push(MERGE_JOIN_BATCH_ROWS);
-
     // Only a hash join can be replaced by a sort-merge join. Retry after any memory error.
     let any_operator = "";
-    for batch_rows in batch_sizes {
+    for batch_rows in merge_join_batch_sizes(row_bytes) {
         if has_hash_join_failed && is_out_of_memory(&result, any_operator) {
-            let config = state.config_mut();
-            let batch_size = config.batch_size().min(batch_rows);
-            *config = config.clone().with_batch_size(batch_size);
-            config.options_mut().optimizer.prefer_hash_join = false;
+            switch_to_merge_joins(&mut state, batch_rows);
             result = run_to_first_batch(&plan, None, &state, caller).await;
         }
     }
 
     result
+}
+
+/// Returns the batch sizes to try for sort-merge joins over rows of `row_bytes`, largest first.
+fn merge_join_batch_sizes(row_bytes: usize) -> Vec<usize> {
+    // The last attempt has small batches, because rows that were not measured may be longer.
+    let measured_batch_rows = MERGE_JOIN_BATCH_BYTES / row_bytes;
+    if measured_batch_rows > MERGE_JOIN_BATCH_ROWS {
+        vec![measured_batch_rows, MERGE_JOIN_BATCH_ROWS]
+    } else {
+        vec![MERGE_JOIN_BATCH_ROWS]
+    }
+}
+
+/// Makes `state` plan sort-merge joins, with batches of at most `batch_rows`.
+fn switch_to_merge_joins(state: &mut SessionState, batch_rows: usize) {
+    let config = state.config_mut();
+    let batch_size = config.batch_size().min(batch_rows);
+    *config = config.clone().with_batch_size(batch_size);
+    config.options_mut().optimizer.prefer_hash_join = false;
 }

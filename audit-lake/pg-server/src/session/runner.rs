@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use datafusion::error::Result;
 use datafusion::execution::session_state::SessionState;
+use datafusion::logical_expr::LogicalPlan;
 use parking_lot::Mutex;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
@@ -176,14 +177,7 @@ impl QueryExecutor {
         caller: &mut SessionConnection,
         stop: &CancelFlag,
     ) -> Result<(PlanSummary, ResultRows)> {
-        let PlanRequest {
-            auditor,
-            text,
-            context,
-            parameters,
-            batch_rows,
-            snapshot: snapshot_choice,
-        } = request;
+        let PlanRequest { auditor, text, context, parameters, batch_rows, snapshot } = request;
         let Some((SessionCommand::Query(purpose), query)) = parsing::reparse_query(&text)? else {
             let message = "a runner received a statement that is not a query";
             return Err(pg_error(INTERNAL_ERROR, message));
@@ -210,42 +204,44 @@ impl QueryExecutor {
         let mut planned =
             writ_lake_pg_dialect::plan_read_only_query(*query, state.clone(), context, decoded)
                 .await?;
-        if planned.plan.schema().fields().len() > COLUMNS_MAX {
-            let message = format!("a result may have at most {COLUMNS_MAX} columns");
-            return Err(pg_error(TOO_LARGE, message));
-        }
-
+        Self::check_column_count(&planned.plan)?;
         if let QueryPurpose::Explain { verbose, analyze } = purpose {
             planned = planned.into_explain(verbose, analyze)?;
         }
 
         let columns = planned.result_columns();
-        let PlannedQuery { mut plan, parameters, changes, settings } = planned;
-
-        // Scans read the transaction's snapshot. If there is none yet, this query pins the current
-        // one and returns it in the summary.
-        let mut new_snapshot = None;
-        if let SnapshotChoice::Pinned(transaction_snapshot) = snapshot_choice {
-            let mut snapshot =
-                transaction_snapshot.as_ref().map(deserialize_snapshot).transpose()?;
-            plan = pin_scans_to_snapshot(plan, &mut snapshot)?.data;
-            if transaction_snapshot.is_none()
-                && let Some(pinned) = snapshot
-            {
-                new_snapshot = Some(serialize_snapshot(&pinned)?);
-            }
-        }
-
+        let PlannedQuery { plan, parameters, changes, settings } = planned;
+        let (plan, snapshot) = Self::apply_snapshot_choice(plan, &snapshot)?;
         let rows = ResultRows::new(columns.clone(), plan, state);
-        let summary = PlanSummary {
-            columns,
-            parameters,
-            changes,
-            settings,
-            snapshot: new_snapshot,
-            tail_position,
-        };
+        let summary =
+            PlanSummary { columns, parameters, changes, settings, snapshot, tail_position };
         Ok((summary, rows))
+    }
+
+    /// Refuses a plan whose result has too many columns.
+    fn check_column_count(plan: &LogicalPlan) -> Result<()> {
+        if plan.schema().fields().len() > COLUMNS_MAX {
+            let message = format!("a result may have at most {COLUMNS_MAX} columns");
+            return Err(pg_error(TOO_LARGE, message));
+        }
+        Ok(())
+    }
+
+    /// Makes the scans of `plan` read the transaction's snapshot, if `choice` asks for that. If the
+    /// transaction has none yet, pins the current snapshot and returns it with the plan.
+    fn apply_snapshot_choice(
+        plan: LogicalPlan,
+        choice: &SnapshotChoice,
+    ) -> Result<(LogicalPlan, Option<SerializedSnapshot>)> {
+        let SnapshotChoice::Pinned(transaction_snapshot) = choice else { return Ok((plan, None)) };
+
+        let mut snapshot = transaction_snapshot.as_ref().map(deserialize_snapshot).transpose()?;
+        let pinned_plan = pin_scans_to_snapshot(plan, &mut snapshot)?.data;
+        let new_snapshot = match snapshot {
+            Some(pinned) if transaction_snapshot.is_none() => Some(serialize_snapshot(&pinned)?),
+            _ => None,
+        };
+        Ok((pinned_plan, new_snapshot))
     }
 }
 

@@ -211,35 +211,52 @@ impl SessionSettings {
     /// Applies `SET` or `RESET` to one setting. Fails if the name or the value is not allowed.
     pub(super) fn set(&mut self, change: &SettingChange) -> Result<()> {
         let name = canonical_name(&change.name.to_lowercase()).to_owned();
-        let definition = find_setting_definition(&name);
-        let (default, rule) = match definition {
-            Some((_, default, rule, _)) => (default, rule),
-            None if name.starts_with("datafusion.") => {
-                let message = "DataFusion settings apply to all sessions and cannot be changed";
-                return Err(pg_error(REFUSED, message));
-            }
-            // Any other name with a dot is a custom setting, which accepts every value.
-            None if name.contains('.') => ("", SettingRule::Any),
-            None => {
-                let message = format!(
-                    "unrecognized configuration parameter {}; SHOW ALL lists the lake's parameters",
-                    quote_for_error(&name)
-                );
-                return Err(pg_error(UNDEFINED_OBJECT, message));
-            }
-        };
+        let (default, rule) = Self::default_and_rule(&name)?;
 
         // A change without a value restores the startup value, or else the default.
         let value = match &change.value {
             Some(value) => value.as_str(),
             None => self.startup.get(&name).map_or(default, String::as_str),
         };
+        self.check_room_for_setting(&name, value)?;
+        let normalized = validate_and_normalize_value(&name, value, default, rule)?;
 
-        // Bound the memory that a session's settings can take.
-        let is_custom = definition.is_none();
+        // The isolation level lasts only for the current transaction, even without `LOCAL`.
+        if change.is_local || name == "transaction_isolation" {
+            self.local.insert(name, normalized);
+        } else {
+            self.local.remove(&name);
+            self.session.insert(name, normalized);
+        }
+        Ok(())
+    }
+
+    /// Returns a setting's default and the rule for its values. Fails if the name is not allowed.
+    fn default_and_rule(name: &str) -> Result<(&'static str, SettingRule)> {
+        match find_setting_definition(name) {
+            Some((_, default, rule, _)) => Ok((default, rule)),
+            None if name.starts_with("datafusion.") => {
+                let message = "DataFusion settings apply to all sessions and cannot be changed";
+                Err(pg_error(REFUSED, message))
+            }
+            // Any other name with a dot is a custom setting, which accepts every value.
+            None if name.contains('.') => Ok(("", SettingRule::Any)),
+            None => {
+                let message = format!(
+                    "unrecognized configuration parameter {}; SHOW ALL lists the lake's parameters",
+                    quote_for_error(name)
+                );
+                Err(pg_error(UNDEFINED_OBJECT, message))
+            }
+        }
+    }
+
+    /// Refuses a setting that would exceed the limits on the memory of a session's settings.
+    fn check_room_for_setting(&self, name: &str, value: &str) -> Result<()> {
+        let is_custom = find_setting_definition(name).is_none();
         let is_full = [&self.session, &self.local].into_iter().any(|values| {
             let custom_count = values.keys().filter(|known| known.contains('.')).count();
-            custom_count >= CUSTOM_SETTINGS_MAX && !values.contains_key(&name)
+            custom_count >= CUSTOM_SETTINGS_MAX && !values.contains_key(name)
         });
         let is_too_long = name.len() > VALUE_BYTES_MAX || value.len() > VALUE_BYTES_MAX;
         if is_too_long || (is_custom && is_full) {
@@ -247,15 +264,6 @@ impl SessionSettings {
                 "a session may have at most {CUSTOM_SETTINGS_MAX} custom settings, and a name or value at most {VALUE_BYTES_MAX} bytes"
             );
             return Err(pg_error(TOO_LARGE, message));
-        }
-
-        // The isolation level lasts only for the current transaction, even without `LOCAL`.
-        let normalized = validate_and_normalize_value(&name, value, default, rule)?;
-        if change.is_local || name == "transaction_isolation" {
-            self.local.insert(name, normalized);
-        } else {
-            self.local.remove(&name);
-            self.session.insert(name, normalized);
         }
         Ok(())
     }

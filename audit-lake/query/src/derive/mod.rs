@@ -60,61 +60,79 @@ async fn derive_rows(
     range: Range<u64>,
     open: OpenRecords,
 ) -> Result<DerivedRows> {
-    // Disable spilling: record contents must not be written anywhere else in cleartext.
-    let no_disk = DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled);
-    let runtime = RuntimeEnvBuilder::new()
-        .with_memory_pool(Arc::new(GreedyMemoryPool::new(MEMORY_BYTES_MAX)))
-        .with_disk_manager_builder(no_disk)
-        .build_arc()?;
-    register_object_stores(&runtime, lake)?;
-
+    let runtime = build_runtime_without_spilling(lake)?;
     let snapshot = Arc::new(LakeSnapshot { files: Arc::clone(files), ..LakeSnapshot::default() });
     let new_records = || -> Arc<dyn TableProvider> {
         let selection = RowSubset::Range(range.clone());
         let snapshot = Arc::clone(&snapshot);
         Arc::new(LakeTableProvider::from_snapshot(snapshot, selection, columns::schema()))
     };
-
-    let mut still_open_sql = open_records_sql(open.has_set_aside);
-    still_open_sql.push_str(" ORDER BY lake_index");
     let open_records = Arc::new(MemTable::try_new(columns::schema(), vec![open.records])?);
 
-    // Records may be long, so use the smallest batch size that any file in the range needs.
-    let overlaps = |file: &&DataFile| file.first < range.end && file.end_index() > range.start;
-    let files_in_range = files.iter().filter(overlaps);
-    let batch_rows = files_in_range.map(records_per_read_batch).min().unwrap_or(1);
+    let batch_rows = batch_size_for_range(files, &range);
     let new_and_open =
         session_with_records_union(&runtime, batch_rows, vec![new_records(), open_records])?;
     let new_only = session_with_records_union(&runtime, batch_rows, vec![new_records()])?;
+    let parts = query_derived_tables(&new_only, &new_and_open).await?;
 
-    // A session or statement gets its row when it ends. Its start may precede `range`, so those two
-    // queries read the open records too.
+    // Records that are still open carry over to the next step, unless they are too large.
+    let still_open_sql = format!("{} ORDER BY lake_index", open_records_sql(open.has_set_aside));
+    let still_open_query = new_and_open.sql(&still_open_sql).await?;
+    let still_open = collect_into_batch(still_open_query).await?;
+    let is_set_aside = total_record_bytes(&still_open) > OPEN_RECORD_BYTES_MAX;
+
+    let newest = query_newest_receive_time(&new_only).await?;
+    Ok(DerivedRows { parts, open: still_open, is_set_aside, newest })
+}
+
+/// Builds a runtime that reads the files of `lake`. It cannot spill, because record contents must
+/// not be written anywhere else in cleartext.
+fn build_runtime_without_spilling(lake: &Path) -> Result<Arc<RuntimeEnv>> {
+    let no_disk = DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled);
+    let runtime = RuntimeEnvBuilder::new()
+        .with_memory_pool(Arc::new(GreedyMemoryPool::new(MEMORY_BYTES_MAX)))
+        .with_disk_manager_builder(no_disk)
+        .build_arc()?;
+    register_object_stores(&runtime, lake)?;
+    Ok(runtime)
+}
+
+/// Returns the smallest batch size that any file in `range` needs, because records may be long.
+fn batch_size_for_range(files: &[DataFile], range: &Range<u64>) -> usize {
+    let overlaps = |file: &&DataFile| file.first < range.end && file.end_index() > range.start;
+    files.iter().filter(overlaps).map(records_per_read_batch).min().unwrap_or(1)
+}
+
+/// Computes the new rows of each derived table. The session `new_only` reads the new records, and
+/// `new_and_open` also reads the earlier ones of unfinished sessions and statements.
+async fn query_derived_tables(
+    new_only: &SessionContext,
+    new_and_open: &SessionContext,
+) -> Result<BTreeMap<DerivedTable, RecordBatch>> {
+    // A session or statement gets its row when it ends. Its start may precede the new records.
     let queries = [
-        (DerivedTable::Access, &new_only, format!("{ACCESS}{ACCESS_ORDER}")),
-        (DerivedTable::Events, &new_only, format!("{EVENTS} ORDER BY lake_index")),
-        (DerivedTable::Disclosures, &new_only, format!("{DISCLOSURES} ORDER BY lake_index")),
-        (DerivedTable::Sessions, &new_and_open, ENDED_ROWS_SQL.replace("{all}", SESSIONS)),
-        (DerivedTable::Statements, &new_and_open, ENDED_ROWS_SQL.replace("{all}", STATEMENTS)),
+        (DerivedTable::Access, new_only, format!("{ACCESS}{ACCESS_ORDER}")),
+        (DerivedTable::Events, new_only, format!("{EVENTS} ORDER BY lake_index")),
+        (DerivedTable::Disclosures, new_only, format!("{DISCLOSURES} ORDER BY lake_index")),
+        (DerivedTable::Sessions, new_and_open, ENDED_ROWS_SQL.replace("{all}", SESSIONS)),
+        (DerivedTable::Statements, new_and_open, ENDED_ROWS_SQL.replace("{all}", STATEMENTS)),
     ];
+
     let mut parts = BTreeMap::new();
     for (table, session, sql) in queries {
         let query = session.sql(&sql).await?;
         let rows = collect_into_batch(query).await?;
         parts.insert(table, rows);
     }
+    Ok(parts)
+}
 
-    // Records that are still open carry over to the next step, unless they are too large.
-    let still_open_query = new_and_open.sql(&still_open_sql).await?;
-    let still_open = collect_into_batch(still_open_query).await?;
-    let is_set_aside = total_record_bytes(&still_open) > OPEN_RECORD_BYTES_MAX;
-
-    // This query returns a single value: the receive time of the newest record.
-    let newest_query = new_only.sql(LATEST_RECEIVE_TIME_SQL).await?;
-    let newest_batch = collect_into_batch(newest_query).await?;
-    let times = as_timestamp_microsecond_array(newest_batch.column(0))?;
-    let newest = times.iter().flatten().next().unwrap_or_default();
-
-    Ok(DerivedRows { parts, open: still_open, is_set_aside, newest })
+/// Returns the receive time of the newest record that `session` reads.
+async fn query_newest_receive_time(session: &SessionContext) -> Result<i64> {
+    let query = session.sql(LATEST_RECEIVE_TIME_SQL).await?;
+    let batch = collect_into_batch(query).await?;
+    let times = as_timestamp_microsecond_array(batch.column(0))?;
+    Ok(times.iter().flatten().next().unwrap_or_default())
 }
 
 /// Returns a session in which `records` is the union of `tables`, with a batch size of `at_once`.

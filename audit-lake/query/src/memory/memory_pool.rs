@@ -92,6 +92,42 @@ fn fair_share_weight(consumer: &MemoryConsumer) -> usize {
     )
 }
 
+impl MemoryShare {
+    /// Returns the memory that other processes have recorded in the ledger.
+    fn other_process_bytes(&self) -> usize {
+        match &self.pool.ledger_slot {
+            Some(slot) => slot.usage_of_other_slots(SharedResource::Memory) as usize,
+            None => 0,
+        }
+    }
+
+    /// Returns true if `additional` bytes would take a spillable consumer beyond its fair share.
+    fn exceeds_spill_share(
+        &self,
+        reservation: &MemoryReservation,
+        additional: usize,
+        other_people_bytes: usize,
+    ) -> bool {
+        // Spillable consumers evenly split half of what other people leave, so that none fails
+        // because of another.
+        let spilling_count = self.person.spilling.load(Ordering::Relaxed).max(1);
+        let fair_share =
+            self.pool.bytes_max.saturating_sub(other_people_bytes) / 2 / spilling_count;
+
+        // A consumer that holds nothing yet is exempt, because it has nothing to spill.
+        takes_all_available_memory(reservation.consumer())
+            && reservation.size() > 0
+            && reservation.size() + additional > fair_share
+    }
+
+    /// Returns true if `person_bytes` is too much while everyone together holds `total_bytes`. One
+    /// person may hold only a multiple of what stays free, so nobody can take the whole pool.
+    fn exceeds_person_limit(&self, person_bytes: usize, total_bytes: usize) -> bool {
+        let Some(free_bytes) = self.pool.bytes_max.checked_sub(total_bytes) else { return true };
+        person_bytes > free_bytes.saturating_mul(SHARE_TO_FREE_MEMORY_RATIO)
+    }
+}
+
 impl Drop for MemoryShare {
     fn drop(&mut self) {
         let mut people = self.pool.people.lock();
@@ -142,33 +178,12 @@ impl MemoryPool for MemoryShare {
         // These sizes are those that would result from granting the request.
         let person_bytes = self.person.used_bytes.load(Ordering::Relaxed) + additional;
         let process_bytes = *pool_used + additional;
-        let other_process_bytes = match &self.pool.ledger_slot {
-            Some(slot) => slot.usage_of_other_slots(SharedResource::Memory) as usize,
-            None => 0,
-        };
-        let total_bytes = process_bytes + other_process_bytes;
+        let total_bytes = process_bytes + self.other_process_bytes();
         let other_people_bytes = total_bytes.saturating_sub(person_bytes);
 
-        // Spillable consumers evenly split half of what other people leave, so that none fails
-        // because of another.
-        let spilling_count = self.person.spilling.load(Ordering::Relaxed).max(1);
-        let fair_share =
-            self.pool.bytes_max.saturating_sub(other_people_bytes) / 2 / spilling_count;
-
-        // A consumer that holds nothing yet is exempt, because it has nothing to spill.
-        let is_unfair = takes_all_available_memory(reservation.consumer())
-            && reservation.size() > 0
-            && reservation.size() + additional > fair_share;
-
-        // One person may hold only a multiple of what stays free, so nobody can take the whole
-        // pool.
-        let is_over_limit = match self.pool.bytes_max.checked_sub(total_bytes) {
-            Some(free_bytes) => {
-                person_bytes > free_bytes.saturating_mul(SHARE_TO_FREE_MEMORY_RATIO)
-            }
-            None => true,
-        };
-        if is_unfair || is_over_limit {
+        if self.exceeds_spill_share(reservation, additional, other_people_bytes)
+            || self.exceeds_person_limit(person_bytes, total_bytes)
+        {
             let text = format!(
                 "your statements need {} MiB for {}; the shared limit is {} MiB, other users hold {} MiB, and one user gets at most three quarters of the rest; query a shorter period or fewer columns, or run fewer statements at once",
                 person_bytes.div_ceil(MIB),

@@ -180,6 +180,16 @@ pub(super) struct ScanPredicate {
     removed: AtomicU64,
 }
 
+/// The rows for which at least one term of a predicate is true.
+enum TermMatches {
+    /// Every row of the row group matches.
+    WholeGroup,
+    /// No row of the row group matches.
+    NoneInGroup,
+    /// These rows of the current batch match.
+    InBatch(BooleanBuffer),
+}
+
 impl ScanPredicate {
     /// Creates a predicate from an expression over the columns of `table`.
     pub(super) fn new(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Self> {
@@ -248,39 +258,50 @@ impl ScanPredicate {
         let mut caches: Vec<Option<DictionaryResults>> = self.terms.iter().map(|_| None).collect();
         let mut kept = BooleanBufferBuilder::new(wanted.decoded_row_mask().len());
         for batch in batches {
+            // The dictionaries of the first batch may decide the result for the whole row group.
             let batch = batch?;
-            let is_first_batch = kept.is_empty();
-            let mut may_match = false;
-            let mut matches = BooleanBuffer::new_unset(batch.selection.len());
-            for (term, cache) in self.terms.iter().zip(&mut caches) {
-                let term_matches =
-                    term.evaluate_per_dictionary_value(&batch, cache, time_slice.rows)?;
-                matches = &matches | &term_matches;
-
-                // The dictionary alone may decide the term for the whole row group.
-                let group_result = match (cache.as_ref(), term.columns.first()) {
-                    (Some(results), Some(column)) if is_first_batch => {
-                        results.result_if_same_for_all_rows(group.may_have_nulls(*column))
-                    }
-                    _ => None,
-                };
-                match group_result {
-                    Some(true) => return Ok(wanted.clone()),
-                    // The term is false for every row of the group.
-                    Some(false) => {}
-                    None => may_match = true,
-                }
-                time_slice.yield_if_due().await;
+            let group_to_decide = kept.is_empty().then_some(group);
+            match self.match_terms(&batch, &mut caches, group_to_decide, time_slice).await? {
+                TermMatches::WholeGroup => return Ok(wanted.clone()),
+                TermMatches::NoneInGroup => return Ok(WantedRows::none()),
+                TermMatches::InBatch(matches) => kept.append_buffer(&matches),
             }
-
-            // If every term is false for the whole group, the remaining batches need no decoding.
-            if !may_match {
-                return Ok(WantedRows::none());
-            }
-            kept.append_buffer(&matches);
         }
 
         Ok(wanted.intersect(&kept.finish()))
+    }
+
+    /// Evaluates the `OR` terms on one batch, with one cache for each term. If `group_to_decide` is
+    /// given, the terms' dictionaries may decide the result for that whole row group.
+    async fn match_terms(
+        &self,
+        batch: &DecodedBatch,
+        caches: &mut [Option<DictionaryResults>],
+        group_to_decide: Option<&ScanRowGroup>,
+        time_slice: &mut TimeSlice,
+    ) -> Result<TermMatches> {
+        let mut may_match = false;
+        let mut matches = BooleanBuffer::new_unset(batch.selection.len());
+        for (term, cache) in self.terms.iter().zip(caches) {
+            let term_matches = term.evaluate_per_dictionary_value(batch, cache, time_slice.rows)?;
+            matches = &matches | &term_matches;
+
+            let group_result = match (group_to_decide, cache.as_ref(), term.columns.first()) {
+                (Some(group), Some(results), Some(column)) => {
+                    results.result_if_same_for_all_rows(group.may_have_nulls(*column))
+                }
+                _ => None,
+            };
+            match group_result {
+                Some(true) => return Ok(TermMatches::WholeGroup),
+                // The term is false for every row of the group.
+                Some(false) => {}
+                None => may_match = true,
+            }
+            time_slice.yield_if_due().await;
+        }
+
+        Ok(if may_match { TermMatches::InBatch(matches) } else { TermMatches::NoneInGroup })
     }
 
     /// Like `filter_rows`, but evaluates the predicate as written and only on the `wanted` rows. An error

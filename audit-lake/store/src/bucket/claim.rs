@@ -23,23 +23,8 @@ pub fn claim(
     key_file: &Path,
 ) -> Result<SigningKey, StoreError> {
     let Some(bucket) = bucket else {
-        // A directory that is the copy of a bucket must not continue without that bucket.
-        let marker = lake.join(BUCKET_MARKER_FILE);
-        let Ok(address) = std::fs::read_to_string(&marker) else {
-            return keys::load_or_create(key_file);
-        };
-        let reason = format!(
-            "this lake is stored there, but no `bucket` is configured; configure it, or remove {} to use only the local disk",
-            marker.display()
-        );
-        return Err(StoreError::BucketSetup { address: address.trim().to_owned(), reason });
-    };
-
-    let other_lake_error = || {
-        bucket.setup_error(format!(
-            "it belongs to a lake with another checkpoint key; to use that lake, put its key at {}; for a new lake, choose another prefix",
-            key_file.display()
-        ))
+        check_not_stored_in_bucket(lake)?;
+        return keys::load_or_create(key_file);
     };
 
     let existing_claim = bucket.get(PUBLIC_KEY_OBJECT)?;
@@ -48,7 +33,7 @@ pub fn claim(
 
     // A claimed bucket can be used only with the key that claimed it.
     if is_claimed && !key_file.exists() {
-        return Err(other_lake_error());
+        return Err(other_lake_error(bucket, key_file));
     }
 
     // A key without a lake anywhere suggests that the bucket's address is wrong.
@@ -66,24 +51,47 @@ pub fn claim(
 
     // Compare first: a store without conditional writes would overwrite the other lake's key.
     if existing_claim.is_some_and(|existing| existing != own_claim) {
-        return Err(other_lake_error());
+        return Err(other_lake_error(bucket, key_file));
     }
     let holds_own_claim = bucket.put_immutable(PUBLIC_KEY_OBJECT, &own_claim)?;
     if !holds_own_claim {
-        return Err(other_lake_error());
+        return Err(other_lake_error(bucket, key_file));
     }
+    check_conditional_writes(bucket, &own_claim)?;
 
-    // Check that the store supports conditional writes. Everything else depends on them.
-    let was_overwritten = bucket.put(PUBLIC_KEY_OBJECT, &own_claim, PutMode::Create)?;
+    let marker_text = format!("{}\n", bucket.address);
+    layout::store_download(lake, BUCKET_MARKER_FILE, marker_text.as_bytes())?;
+    Ok(key)
+}
+
+/// Refuses a directory that is the copy of a bucket, because it must not continue without it.
+fn check_not_stored_in_bucket(lake: &Path) -> Result<(), StoreError> {
+    let marker = lake.join(BUCKET_MARKER_FILE);
+    let Ok(address) = std::fs::read_to_string(&marker) else { return Ok(()) };
+    let reason = format!(
+        "this lake is stored there, but no `bucket` is configured; configure it, or remove {} to use only the local disk",
+        marker.display()
+    );
+    Err(StoreError::BucketSetup { address: address.trim().to_owned(), reason })
+}
+
+/// Checks that the store supports conditional writes, by trying to create the existing `claim`.
+fn check_conditional_writes(bucket: &Bucket, claim: &SignedObject) -> Result<(), StoreError> {
+    let was_overwritten = bucket.put(PUBLIC_KEY_OBJECT, claim, PutMode::Create)?;
     if was_overwritten {
         return Err(bucket.setup_error(
             "it accepts a write with `If-None-Match: *` to an existing object, so two lakes could overwrite each other; use a store that supports conditional writes",
         ));
     }
+    Ok(())
+}
 
-    let marker_text = format!("{}\n", bucket.address);
-    layout::store_download(lake, BUCKET_MARKER_FILE, marker_text.as_bytes())?;
-    Ok(key)
+/// Returns the error for a bucket that was not claimed with the key in `key_file`.
+fn other_lake_error(bucket: &Bucket, key_file: &Path) -> StoreError {
+    bucket.setup_error(format!(
+        "it belongs to a lake with another checkpoint key; to use that lake, put its key at {}; for a new lake, choose another prefix",
+        key_file.display()
+    ))
 }
 
 /// Checks the format version of the bucket's table, if it has one.

@@ -37,65 +37,95 @@ pub fn fetch(
 
     let lake = directory.join(TABLES_DIRECTORY);
     let key: Option<PublicKey> = key_text.parse().ok();
+    let mut download = LakeDownload { bucket, lake: &lake, key, unsigned: BTreeSet::new() };
 
     // The derived tables come first, so that the records cover them.
-    let mut unsigned = BTreeSet::new();
     if let Some(key) = key {
-        let unsigned_tables = publication::fetch_tables(bucket, &lake, key)?;
-        unsigned.extend(unsigned_tables);
+        download.unsigned.extend(publication::fetch_tables(bucket, &lake, key)?);
     }
-
-    // Copies one object and checks its signature. Returns false if the object does not exist.
-    let mut copy_if_present = |name: &str| -> Result<bool, StoreError> {
-        let Some(object) = bucket.get(name)? else { return Ok(false) };
-        // Data files are verified by their commits.
-        let is_data_file = layout::parse_data_file_range(name).is_some();
-        if !is_data_file && !key.is_some_and(|key| object.is_signed_by(name, key)) {
-            unsigned.insert(name.to_owned());
-        }
-        layout::store_download(&lake, name, &object.bytes)?;
-        Ok(true)
-    };
-
-    // A running lake may remove metadata during the copy. The copy then starts again from nothing.
-    for attempt in 1..=DOWNLOAD_ATTEMPTS_MAX {
-        if attempt > 1 {
-            for subdirectory in [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, RECORDS_FILE] {
-                let path = lake.join(subdirectory);
-                std::fs::remove_dir_all(&path).map_err(file_error(&path))?;
-            }
-        }
-        let is_complete = copy_metadata(bucket, &lake, &mut copy_if_present)?;
-        if is_complete {
-            break;
-        }
-    }
+    download.copy_metadata_with_retries()?;
 
     let log = log::replay(&lake.join(RECORDS_FILE), |_| ())
         .map_err(|log::FileError { path, source }| StoreError::File { path, source })?;
+    download.copy_newer_checkpoints(&log)?;
+    download.copy_data_files(&log, progress)?;
 
-    // Fetch the checkpoints that were written in the meantime and that commits refer to.
-    for number in (1..=log.checkpoint).rev() {
-        let name = format!("{CHECKPOINTS}/{}", checkpoints::file_name(number));
-        if lake.join(&name).exists() {
-            break;
+    Ok(download.unsigned.into_iter().map(|name| Finding::Unsigned { name }).collect())
+}
+
+/// A download of the objects in `bucket` into the directory `lake`.
+struct LakeDownload<'a> {
+    bucket: &'a Bucket,
+    lake: &'a Path,
+    /// The lake's public key, if the bucket has a valid one.
+    key: Option<PublicKey>,
+    /// The names of the objects that the lake did not sign.
+    unsigned: BTreeSet<String>,
+}
+
+impl LakeDownload<'_> {
+    /// Copies one object and checks its signature. Returns false if the object does not exist.
+    fn copy_if_present(&mut self, name: &str) -> Result<bool, StoreError> {
+        let Some(object) = self.bucket.get(name)? else { return Ok(false) };
+        // Data files are verified by their commits.
+        let is_data_file = layout::parse_data_file_range(name).is_some();
+        if !is_data_file && !self.key.is_some_and(|key| object.is_signed_by(name, key)) {
+            self.unsigned.insert(name.to_owned());
         }
-        let was_copied = copy_if_present(&name)?;
-        if !was_copied {
-            break;
-        }
+        layout::store_download(self.lake, name, &object.bytes)?;
+        Ok(true)
     }
 
-    // Copy the data files, except those that a commit has replaced.
-    let mut names = bucket.list(RECORDS_FILE)?;
-    let is_replaced = |name: &str| log.replaced_files.iter().any(|replaced| replaced == name);
-    names.retain(|name| !layout::direct_child_name(RECORDS_FILE, name).is_some_and(is_replaced));
-    for (done, name) in names.iter().enumerate() {
-        progress(done as u64, names.len() as u64);
-        copy_if_present(name)?;
+    /// Copies the metadata. If a running lake removes some of it meanwhile, the copy starts again.
+    fn copy_metadata_with_retries(&mut self) -> Result<(), StoreError> {
+        let Self { bucket, lake, .. } = *self;
+        for attempt in 1..=DOWNLOAD_ATTEMPTS_MAX {
+            if attempt > 1 {
+                for subdirectory in [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, RECORDS_FILE] {
+                    let path = lake.join(subdirectory);
+                    std::fs::remove_dir_all(&path).map_err(file_error(&path))?;
+                }
+            }
+            let is_complete =
+                copy_metadata(bucket, lake, &mut |name: &str| self.copy_if_present(name))?;
+            if is_complete {
+                break;
+            }
+        }
+        Ok(())
     }
 
-    Ok(unsigned.into_iter().map(|name| Finding::Unsigned { name }).collect())
+    /// Copies the checkpoints that `log` refers to, but that were written after the listing.
+    fn copy_newer_checkpoints(&mut self, log: &log::DeltaLog) -> Result<(), StoreError> {
+        for number in (1..=log.checkpoint).rev() {
+            let name = format!("{CHECKPOINTS}/{}", checkpoints::file_name(number));
+            if self.lake.join(&name).exists() {
+                break;
+            }
+            let was_copied = self.copy_if_present(&name)?;
+            if !was_copied {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies the data files, except those that a commit in `log` has replaced.
+    fn copy_data_files(
+        &mut self,
+        log: &log::DeltaLog,
+        progress: ProgressCallback<'_>,
+    ) -> Result<(), StoreError> {
+        let mut names = self.bucket.list(RECORDS_FILE)?;
+        let is_replaced = |name: &str| log.replaced_files.iter().any(|replaced| replaced == name);
+        names
+            .retain(|name| !layout::direct_child_name(RECORDS_FILE, name).is_some_and(is_replaced));
+        for (done, name) in names.iter().enumerate() {
+            progress(done as u64, names.len() as u64);
+            self.copy_if_present(name)?;
+        }
+        Ok(())
+    }
 }
 
 /// Copies everything but the data files. Returns false if a listed object has disappeared.

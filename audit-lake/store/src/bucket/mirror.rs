@@ -440,13 +440,29 @@ impl BucketMirror {
         let mut mutable_files = self.mutable_files.lock();
         self.check_no_newer_commit()?;
         let synced_names = self.upload_metadata(&mut mutable_files)?;
-        let superseding = SupersedingFiles::from_names(&synced_names);
 
         // Until this process has committed, an earlier lake could still commit the bucket's files.
         if !self.has_committed.load(Ordering::Relaxed) {
             return Ok(());
         }
 
+        // Snapshots go first. If one outlived the commits after it, the verifier would miss them.
+        let mut obsolete = self.find_obsolete_objects(shared, &synced_names);
+        obsolete.sort_by_key(|name| layout::direct_child_name(SNAPSHOTS, name).is_none());
+        for name in obsolete {
+            self.bucket.delete(&name)?;
+            self.remote_objects.lock().remove(&name);
+        }
+        Ok(())
+    }
+
+    /// Returns the objects that may be deleted from the bucket. `synced_names` lists the immutable
+    /// files that are both on disk and in the bucket.
+    fn find_obsolete_objects(
+        &self,
+        shared: &LakeState,
+        synced_names: &BTreeSet<String>,
+    ) -> Vec<String> {
         // Only an object that is certainly missing locally may be deleted.
         let mut obsolete: Vec<String> = self.remote_objects.lock().iter().cloned().collect();
         obsolete.retain(|name| matches!(self.lake.join(name).try_exists(), Ok(false)));
@@ -456,6 +472,7 @@ impl BucketMirror {
         let mut needed: BTreeSet<String> = self.last_added_file.lock().iter().cloned().collect();
         needed.extend(shared.files().iter().map(data_file_object_name));
 
+        let superseding = SupersedingFiles::from_names(synced_names);
         obsolete.retain(|name| {
             let Some((first, count)) = layout::parse_data_file_range(name) else {
                 return superseding.supersedes(name);
@@ -464,14 +481,7 @@ impl BucketMirror {
             let is_fully_committed = first.saturating_add(count) <= committed;
             is_fully_committed && !needed.contains(name)
         });
-
-        // Snapshots go first. If one outlived the commits after it, the verifier would miss them.
-        obsolete.sort_by_key(|name| layout::direct_child_name(SNAPSHOTS, name).is_none());
-        for name in obsolete {
-            self.bucket.delete(&name)?;
-            self.remote_objects.lock().remove(&name);
-        }
-        Ok(())
+        obsolete
     }
 
     /// Syncs the bucket periodically until `stop` is cancelled.

@@ -162,26 +162,11 @@ impl TablePublisher {
         now: Timestamp,
         may_shrink: bool,
     ) -> Result<(), StoreError> {
-        // An earlier run may have been interrupted, so first complete the latest version's logs.
         let may_publish = may_shrink || manifest.derived_end_index() > 0;
         if state.latest.is_none() && may_publish {
-            let latest = self.bucket.read_latest_publication(self.key.public_key())?;
-            if let Some(latest) = &latest {
-                self.write_delta_logs(latest)?;
-            }
-            state.latest = latest;
+            state.latest = self.read_and_complete_latest_version()?;
         }
-
-        let is_due = match &state.latest {
-            Some(latest) => {
-                let published = &latest.manifest.derived;
-                // While the lake rebuilds its tables, other engines keep the complete ones.
-                let has_caught_up = manifest.derived_end_index() >= published.derived_end_index();
-                published != manifest && (may_shrink || has_caught_up)
-            }
-            None => !manifest.parts.is_empty(),
-        };
-        if !is_due {
+        if !Self::needs_new_version(state.latest.as_ref(), manifest, may_shrink) {
             return Ok(());
         }
 
@@ -205,6 +190,31 @@ impl TablePublisher {
         state.latest = Some(next);
         state.published_at = Some(Instant::now());
         Ok(())
+    }
+
+    /// Reads the bucket's latest version and completes its Delta logs, because the run that
+    /// published it may have been interrupted.
+    fn read_and_complete_latest_version(&self) -> Result<Option<Publication>, StoreError> {
+        let latest = self.bucket.read_latest_publication(self.key.public_key())?;
+        if let Some(latest) = &latest {
+            self.write_delta_logs(latest)?;
+        }
+        Ok(latest)
+    }
+
+    /// Returns true if `manifest` should replace the `latest` version. Only with `may_shrink` may
+    /// it cover fewer records.
+    fn needs_new_version(
+        latest: Option<&Publication>,
+        manifest: &DerivedManifest,
+        may_shrink: bool,
+    ) -> bool {
+        let Some(latest) = latest else { return !manifest.parts.is_empty() };
+
+        // While the lake rebuilds its tables, other engines keep the complete ones.
+        let published = &latest.manifest.derived;
+        let has_caught_up = manifest.derived_end_index() >= published.derived_end_index();
+        published != manifest && (may_shrink || has_caught_up)
     }
 
     fn next_publication(

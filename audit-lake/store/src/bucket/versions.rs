@@ -240,8 +240,9 @@ impl Bucket {
         Ok(Some(findings))
     }
 
-    /// Returns the old versions of the data files that hold any of the sorted lake `indexes`, and of the derived files that were written after
-    /// `since_ms`, in milliseconds of Unix time. No such data file starts before index `first`.
+    /// Returns the old versions of the data files that hold any of the sorted lake `indexes`, and
+    /// of the derived files that were written after `since_ms`, in milliseconds of Unix time. No
+    /// such data file starts before index `first`.
     pub fn find_remaining_versions(
         &self,
         first: u64,
@@ -250,47 +251,16 @@ impl Bucket {
     ) -> Result<RemainingVersions, StoreError> {
         let Some(client) = &self.versions else { return Ok(RemainingVersions::default()) };
 
-        // A data file's name gives its range of indexes, and the names sort by the first index.
-        let holds_index = |(file_start, count): (u64, u64)| {
-            let position = indexes.partition_point(|index| *index < file_start);
-            indexes.get(position).is_some_and(|index| index - file_start < count)
-        };
-        let end = indexes.last().map_or(0, |last| last + 1);
-        let name_prefix = crate::records::data_files::name_prefix;
-        let mut versions =
-            self.list_versions(RECORDS_FILE, name_prefix(first), name_prefix(end))?;
-        versions
-            .retain(|version| layout::parse_data_file_range(&version.key).is_some_and(holds_index));
-
-        // A derived file is named `TABLE-ULID`, so the names sort by time and precede `TABLE.`.
-        let earliest_id = ulid::Ulid::from_parts(since_ms, 0);
-        for table in DerivedTable::all() {
-            let from = format!("{}-{earliest_id}", table.name());
-            let to = format!("{}.", table.name());
-            let derived_versions =
-                self.list_versions(&publication::table_directory(table), from, to)?;
-            versions.extend(derived_versions);
-        }
+        let mut versions = self.list_data_file_versions(first, indexes)?;
+        versions.extend(self.list_derived_file_versions(since_ms)?);
 
         // Keep only old versions. Delete markers have no ETag and no content.
         versions.retain(|version| !version.is_latest && version.e_tag.is_some());
 
-        // The headers of each version tell whether Object Lock prevents its deletion.
         let mut remaining = RemainingVersions::default();
-        for ObjectVersion { key, version_id, .. } in versions {
-            let full_key = client.key(&key);
-            let client = client.clone();
-            let headers = self.run_request(&key, async move |_, _| {
-                let response =
-                    client.send("HEAD", &full_key, &[("versionId", &version_id)]).await?;
-                let (head, _body) = response.into_parts();
-                Ok(head.headers)
-            })?;
-
-            let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-            let locked_until = header("x-amz-object-lock-retain-until-date").map(str::to_owned);
-            let is_held = header("x-amz-object-lock-legal-hold") == Some("ON");
-            let is_derived = layout::parse_data_file_range(&key).is_none();
+        for version in versions {
+            let is_derived = layout::parse_data_file_range(&version.key).is_none();
+            let (locked_until, is_held) = self.read_object_lock(client, version)?;
 
             remaining.count += 1;
             remaining.derived += u64::from(is_derived);
@@ -300,5 +270,62 @@ impl Bucket {
         }
 
         Ok(remaining)
+    }
+
+    /// Lists the versions of the data files that hold any of the sorted lake `indexes`. No such
+    /// file starts before index `first`.
+    fn list_data_file_versions(
+        &self,
+        first: u64,
+        indexes: &[u64],
+    ) -> Result<Vec<ObjectVersion>, StoreError> {
+        // A data file's name gives its range of indexes, and the names sort by the first index.
+        let end = indexes.last().map_or(0, |last| last + 1);
+        let name_prefix = crate::records::data_files::name_prefix;
+        let mut versions =
+            self.list_versions(RECORDS_FILE, name_prefix(first), name_prefix(end))?;
+
+        let holds_index = |(file_start, count): (u64, u64)| {
+            let position = indexes.partition_point(|index| *index < file_start);
+            indexes.get(position).is_some_and(|index| index - file_start < count)
+        };
+        versions
+            .retain(|version| layout::parse_data_file_range(&version.key).is_some_and(holds_index));
+        Ok(versions)
+    }
+
+    /// Lists the versions of the derived files that were written after `since_ms`.
+    fn list_derived_file_versions(&self, since_ms: u64) -> Result<Vec<ObjectVersion>, StoreError> {
+        // A derived file is named `TABLE-ULID`, so the names sort by time and precede `TABLE.`.
+        let earliest_id = ulid::Ulid::from_parts(since_ms, 0);
+        let mut versions = Vec::new();
+        for table in DerivedTable::all() {
+            let from = format!("{}-{earliest_id}", table.name());
+            let to = format!("{}.", table.name());
+            versions.extend(self.list_versions(&publication::table_directory(table), from, to)?);
+        }
+        Ok(versions)
+    }
+
+    /// Returns the date until which Object Lock retains `version`, if any, and whether the version
+    /// is under a legal hold.
+    fn read_object_lock(
+        &self,
+        client: &VersionClient,
+        version: ObjectVersion,
+    ) -> Result<(Option<String>, bool), StoreError> {
+        let ObjectVersion { key, version_id, .. } = version;
+        let full_key = client.key(&key);
+        let client = client.clone();
+        let headers = self.run_request(&key, async move |_, _| {
+            let response = client.send("HEAD", &full_key, &[("versionId", &version_id)]).await?;
+            let (head, _body) = response.into_parts();
+            Ok(head.headers)
+        })?;
+
+        let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+        let locked_until = header("x-amz-object-lock-retain-until-date").map(str::to_owned);
+        let is_held = header("x-amz-object-lock-legal-hold") == Some("ON");
+        Ok((locked_until, is_held))
     }
 }

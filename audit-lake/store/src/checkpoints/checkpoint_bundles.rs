@@ -334,44 +334,52 @@ pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
 
     // The most recent checkpoints stay in separate files.
     let old_singles = &singles[..singles.len() - UNBUNDLED_FILES_KEPT];
-    let mut obsolete = old_singles.to_vec();
-    let mut writer = BundleWriter::new(lake.join(DIRECTORY));
-
-    // Continue the newest bundle if it has room.
     let newest = bundles.iter().max_by_key(|bundle| *bundle.numbers.end());
-    if let Some(newest) = newest
-        && std::fs::metadata(&newest.path).is_ok_and(|file| file.len() < BUNDLE_BYTES_MAX)
-    {
-        let bundled = open_file(&newest.path).map_err(file_error(&newest.path))?;
+    let last_bundled = newest.map_or(0, |newest| *newest.numbers.end());
+
+    // The newest bundle is continued if it has room.
+    let continued = newest.filter(|newest| {
+        std::fs::metadata(&newest.path).is_ok_and(|file| file.len() < BUNDLE_BYTES_MAX)
+    });
+    let mut writer = BundleWriter::new(lake.join(DIRECTORY));
+    write_bundles(&mut writer, continued, old_singles, last_bundled)?;
+
+    // A crash may have left a bundle that a larger one supersedes.
+    let superseded =
+        bundles.iter().filter(|bundle| newest.is_some_and(|newest| bundle.is_covered_by(newest)));
+
+    // The checkpoints are now durable in the new bundles, which may have reused an old name.
+    for file in old_singles.iter().chain(continued).chain(superseded) {
+        if !writer.written.contains(&file.path) {
+            std::fs::remove_file(&file.path).map_err(file_error(&file.path))?;
+        }
+    }
+
+    Ok(())
+}
+
+/// Writes the checkpoints of the `continued` bundle, and then the `singles` that follow the number
+/// `last_bundled`. After a crash, a bundle may already hold the earlier ones.
+fn write_bundles(
+    writer: &mut BundleWriter,
+    continued: Option<&CheckpointFileRange>,
+    singles: &[CheckpointFileRange],
+    last_bundled: u64,
+) -> Result<(), StoreError> {
+    if let Some(bundle) = continued {
+        let bundled = open_file(&bundle.path).map_err(file_error(&bundle.path))?;
         for signed in bundled {
             writer.append_checkpoint(&signed?)?;
         }
-        obsolete.push(newest.clone());
     }
 
-    // Append the old checkpoints. After a crash, a bundle may already hold some of them.
-    let last_bundled = newest.map_or(0, |newest| *newest.numbers.end());
-    for single in old_singles {
+    for single in singles {
         if *single.numbers.start() > last_bundled {
             let signed = checkpoints::read(&single.path)?;
             writer.append_checkpoint(&signed)?;
         }
     }
     writer.finish_bundle()?;
-
-    // A crash may have left a bundle that a larger one supersedes.
-    if let Some(newest) = newest {
-        let superseded = bundles.iter().filter(|bundle| bundle.is_covered_by(newest));
-        obsolete.extend(superseded.cloned());
-    }
-
-    // The checkpoints are now durable in the new bundles, which may have reused an old name.
-    for file in &obsolete {
-        if !writer.written.contains(&file.path) {
-            std::fs::remove_file(&file.path).map_err(file_error(&file.path))?;
-        }
-    }
-
     Ok(())
 }
 

@@ -273,12 +273,15 @@ impl DeltaLog {
         self.checkpoint = self.checkpoint.max(checkpoint);
 
         actions::check_action_kinds(actions, &KNOWN_ACTION_KINDS)?;
-        if let Some(encoded) = info.get(RETENTION_PROOF_FIELD) {
-            let proof = parse_retention_proof(encoded)?;
-            return self.apply_retention_commit(proof, actions);
+        match info.get(RETENTION_PROOF_FIELD) {
+            Some(encoded) => self.apply_retention_commit(parse_retention_proof(encoded)?, actions),
+            None => self.apply_single_file_commit(info, actions),
         }
+    }
 
-        // Every other commit is an append, a merge or an erasure, and adds one file.
+    /// Applies an append, a merge or an erasure, each of which adds exactly one file. `info` is
+    /// the commit's `commitInfo`.
+    fn apply_single_file_commit(&mut self, info: &Value, actions: &[Value]) -> Result<(), String> {
         let adds: Vec<&Value> = actions.iter().filter_map(|action| action.get("add")).collect();
         let [add] = adds[..] else {
             return Err("it does not add exactly one file".to_owned());
@@ -366,29 +369,20 @@ impl DeltaLog {
         signed: SignedRetirement,
         actions: &[Value],
     ) -> Result<(), String> {
-        // Deleting records is a data change for other readers of the table.
-        const DATA_CHANGE: bool = true;
-
         let position = LakePosition::from_retention_proof(&signed.content)
             .ok_or("its retention proof is invalid")?;
         let proof_end = position.frontier.size();
+
+        // The commit must remove exactly the files that start before the end of the proof.
         let expired_files: Vec<DataFile> =
             self.files.range(..proof_end).map(|(_, listed)| listed.file.clone()).collect();
-        let files_end = expired_files.last().map_or(proof_end, DataFile::end_index);
-
-        // The commit must remove each file that starts before the end of the proof, in order.
-        let mut removes = actions.iter().filter_map(|action| action.get("remove"));
-        for file in &expired_files {
-            let Some(remove) = removes.next() else {
-                return Err(format!("it does not remove `{}`", file.path));
-            };
-            let deleted_at = action_timestamp(remove, "deletionTimestamp");
-            let expected = actions::build_remove_action(file, deleted_at, DATA_CHANGE);
-            check_matches_expected(remove, &expected["remove"])?;
-        }
-        let has_extra_removes = removes.next().is_some();
+        let removes: Vec<&Value> =
+            actions.iter().filter_map(|action| action.get("remove")).collect();
+        Self::check_removes_in_order(&removes, &expired_files)?;
+        let has_extra_removes = removes.len() > expired_files.len();
 
         // If the last file reaches beyond the proof, one new file holds its remaining records.
+        let files_end = expired_files.last().map_or(proof_end, DataFile::end_index);
         let adds: Vec<&Value> = actions.iter().filter_map(|action| action.get("add")).collect();
         let expected_adds = usize::from(files_end > proof_end);
         let covers_proof = !expired_files.is_empty() && files_end >= proof_end;
@@ -404,11 +398,42 @@ impl DeltaLog {
         self.steps = self.steps.split_off(&(proof_end + 1));
         self.retirement = Some(signed);
 
-        // The new file must hold exactly the records that outlive the proof.
-        let Some(add) = adds.first() else { return Ok(()) };
+        match adds.first() {
+            Some(add) => self.apply_retention_remainder(add, proof_end, files_end),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that `removes` begins with an action for each of the `expired_files`, in order.
+    fn check_removes_in_order(
+        removes: &[&Value],
+        expired_files: &[DataFile],
+    ) -> Result<(), String> {
+        // Deleting records is a data change for other readers of the table.
+        let is_data_change = true;
+        for (index, file) in expired_files.iter().enumerate() {
+            let Some(remove) = removes.get(index) else {
+                return Err(format!("it does not remove `{}`", file.path));
+            };
+            let deleted_at = action_timestamp(remove, "deletionTimestamp");
+            let expected = actions::build_remove_action(file, deleted_at, is_data_change);
+            check_matches_expected(remove, &expected["remove"])?;
+        }
+        Ok(())
+    }
+
+    /// Applies the `add` action of a retention commit. Its file must hold exactly the records from
+    /// the end of the proof to the end of the removed files.
+    fn apply_retention_remainder(
+        &mut self,
+        add: &Value,
+        proof_end: u64,
+        files_end: u64,
+    ) -> Result<(), String> {
         let remainder = actions::parse_add_action(add)?;
         let modified_at = action_timestamp(add, "modificationTime");
-        let expected = actions::build_add_action(&remainder, modified_at, DATA_CHANGE);
+        let is_data_change = true;
+        let expected = actions::build_add_action(&remainder, modified_at, is_data_change);
         let first = remainder.file.first;
         let last = remainder.file.end_index();
         self.files.insert(first, remainder);

@@ -346,7 +346,8 @@ pub struct DeriveTimes {
 }
 
 /// Runs one step: derives the next part from `bytes` of records, or from fewer if they have waited
-/// too long. Returns true if it derived any. `before_visible` gets the new manifest before queries do.
+/// too long. Returns true if it derived any. `before_visible` gets the new manifest before queries
+/// do.
 ///
 /// Only the lake's own process may call this, and never concurrently.
 pub fn derive_next_part(
@@ -365,18 +366,8 @@ pub fn derive_next_part(
     let directory = lake.join(DIRECTORY);
     let mut replaced = derived.drop_parts_before(first_retained);
 
-    // Choose the range of records for this step.
     let from = derived.derived_end_index();
-    let is_late = patience.is_some_and(|DeriveTimes { started_at, now, delay_us }| {
-        let waiting_since = derived.parts.last().map_or(started_at, |part| part.newest);
-        waiting_since < now.saturating_sub(delay_us)
-    });
-    let mut step_end = next_step_end_index(files, from, bytes);
-    if step_end.is_none() && is_late {
-        // The records have waited too long for a full step, so take all that there are.
-        step_end = files.last().map(DataFile::end_index).filter(|end| *end > from);
-    }
-    let Some(end) = step_end else {
+    let Some(end) = due_step_end_index(&derived, files, bytes, patience) else {
         // No step is due, but the manifest must still record any dropped parts.
         if !replaced.is_empty() {
             write_manifest(&directory, &derived, key)?;
@@ -386,50 +377,89 @@ pub fn derive_next_part(
     };
 
     // Derive the rows, continuing the statements and sessions that the last step left open.
-    let open_at_start = derived.open.pop();
-    let records = match &open_at_start {
-        Some(open) => read_open_records_or_reset(&directory, open)?,
-        None => Vec::new(),
-    };
-    let open_before = OpenRecords { records, has_set_aside: derived.set_aside_count > 0 };
-    let DerivedRows { parts, open, is_set_aside, newest } =
-        derive(lake, files, from..end, open_before)?;
-    // The clock may have been ahead when the records arrived.
-    let newest = patience.map_or(newest, |patience| newest.min(patience.now));
-
-    // Write the new part, with one file for each table.
-    let mut part_files = BTreeMap::new();
-    for (table, rows) in parts {
-        let file = write_batch(&directory, table, rows)?;
-        part_files.insert(table, file);
-    }
-    derived.parts.push(DerivedPart {
-        steps: vec![end],
-        newest,
-        open_at_start,
-        set_aside_count: derived.set_aside_count,
-        files: part_files,
-    });
-
-    // Store the records that are still open. If they are set aside, the next step starts with none.
-    let schema = open.schema();
-    let open_file = write_batch(&directory, DerivedTable::Open, open)?;
-    derived.open.push(open_file);
-    if is_set_aside {
-        derived.set_aside_count += 1;
-        let no_rows = RecordBatch::new_empty(schema);
-        let empty_file = write_batch(&directory, DerivedTable::Open, no_rows)?;
-        derived.open.push(empty_file);
+    let open_before = read_current_open_records(&directory, &derived)?;
+    let mut rows = derive(lake, files, from..end, open_before)?;
+    if let Some(times) = patience {
+        // The clock may have been ahead when the records arrived.
+        rows.newest = rows.newest.min(times.now);
     }
 
-    let merged_files = merging::merge_parts_if_due(&directory, &mut derived)?;
-    replaced.extend(merged_files);
+    append_part(&directory, &mut derived, rows, end)?;
+    replaced.extend(merging::merge_parts_if_due(&directory, &mut derived)?);
 
     // Writing the manifest makes the new part visible to queries.
     before_visible(&derived);
     write_manifest(&directory, &derived, key)?;
     remove_stale_files(&directory, &derived, replaced)?;
     Ok(true)
+}
+
+/// Returns the lake index at which the next step ends, or `None` if no step is due. A step takes
+/// `bytes` of records, or all that there are if they have waited too long for a full step.
+fn due_step_end_index(
+    derived: &DerivedManifest,
+    files: &[DataFile],
+    bytes: u64,
+    patience: Option<DeriveTimes>,
+) -> Option<u64> {
+    let from = derived.derived_end_index();
+    if let Some(end) = next_step_end_index(files, from, bytes) {
+        return Some(end);
+    }
+
+    let DeriveTimes { started_at, now, delay_us } = patience?;
+    let waiting_since = derived.parts.last().map_or(started_at, |part| part.newest);
+    let is_late = waiting_since < now.saturating_sub(delay_us);
+    let records_end = files.last()?.end_index();
+    (is_late && records_end > from).then_some(records_end)
+}
+
+/// Reads the records of the statements and sessions that the last step left open.
+fn read_current_open_records(
+    directory: &Path,
+    derived: &DerivedManifest,
+) -> Result<OpenRecords, StoreError> {
+    let records = match derived.open.last() {
+        Some(file) => read_open_records_or_reset(directory, file)?,
+        None => Vec::new(),
+    };
+    Ok(OpenRecords { records, has_set_aside: derived.set_aside_count > 0 })
+}
+
+/// Writes the `rows` of the step that ends at lake index `end`, and adds them to the manifest as a
+/// new part.
+fn append_part(
+    directory: &Path,
+    derived: &mut DerivedManifest,
+    rows: DerivedRows,
+    end: u64,
+) -> Result<(), StoreError> {
+    let DerivedRows { parts, open, is_set_aside, newest } = rows;
+
+    // The part has one file for each table, and takes over the open records that it started from.
+    let mut files = BTreeMap::new();
+    for (table, batch) in parts {
+        files.insert(table, write_batch(directory, table, batch)?);
+    }
+    let open_at_start = derived.open.pop();
+    let set_aside_count = derived.set_aside_count;
+    derived.parts.push(DerivedPart {
+        steps: vec![end],
+        newest,
+        open_at_start,
+        set_aside_count,
+        files,
+    });
+
+    // Store the records that are still open. If they are set aside, the next step starts with none.
+    let schema = open.schema();
+    derived.open.push(write_batch(directory, DerivedTable::Open, open)?);
+    if is_set_aside {
+        derived.set_aside_count += 1;
+        let no_rows = RecordBatch::new_empty(schema);
+        derived.open.push(write_batch(directory, DerivedTable::Open, no_rows)?);
+    }
+    Ok(())
 }
 
 /// Reads a file of open records. If it is damaged, deletes the manifest so that all tables are

@@ -103,28 +103,7 @@ impl RetentionClock {
 
     /// Advances towards the system time `now`, and returns a time that has certainly passed.
     pub(crate) fn advance(&mut self, uptime: Duration, now: Timestamp) -> Timestamp {
-        let mut target = minus_safety_margin(now);
-
-        // The times that sources have reported are a check on the system clock.
-        if let Some(source_time) = self.source_time.take() {
-            let latest_plausible = Timestamp(source_time.0.saturating_add(CLOCK_AHEAD_US_MAX));
-            let latest_known = now.max(source_time);
-            let is_system_clock_ahead = latest_plausible < now;
-            if is_system_clock_ahead {
-                let days = (now.0 - source_time.0) / DAY_US;
-                tracing::warn!(
-                    days,
-                    "the system clock is ahead of all sources; retention ignores it"
-                );
-                // The records may just be late, so this never moves the clock back.
-                let limit = minus_safety_margin(latest_plausible).max(self.reached);
-                target = target.min(limit);
-            } else if latest_known < self.reached {
-                // The system clock and all sources are earlier, so the clock was wrong when this
-                // lake started.
-                self.reached = minus_safety_margin(latest_known);
-            }
-        }
+        let target = self.reconcile_with_sources(now);
 
         // The step is limited by the uptime that has passed, so a clock jump takes effect slowly.
         let elapsed = uptime.saturating_sub(self.last_advance);
@@ -141,6 +120,30 @@ impl RetentionClock {
 
         // While this clock is still moving back, only the target has certainly passed.
         self.reached.min(target)
+    }
+
+    /// Checks the system time `now` against the time that the sources have reported, and returns
+    /// the time to advance towards. Sets this clock back if it is ahead of both.
+    fn reconcile_with_sources(&mut self, now: Timestamp) -> Timestamp {
+        let system_target = minus_safety_margin(now);
+        let Some(source_time) = self.source_time.take() else { return system_target };
+
+        let latest_plausible = Timestamp(source_time.0.saturating_add(CLOCK_AHEAD_US_MAX));
+        if latest_plausible < now {
+            let days = (now.0 - source_time.0) / DAY_US;
+            tracing::warn!(days, "the system clock is ahead of all sources; retention ignores it");
+            // The records may just be late, so this never moves the clock back.
+            let limit = minus_safety_margin(latest_plausible).max(self.reached);
+            return system_target.min(limit);
+        }
+
+        // If the system clock and all sources are earlier, the clock was wrong when this lake
+        // started.
+        let latest_known = now.max(source_time);
+        if latest_known < self.reached {
+            self.reached = minus_safety_margin(latest_known);
+        }
+        system_target
     }
 
     fn save_state(&self) -> io::Result<()> {

@@ -32,7 +32,7 @@ pub fn check(
     derive: Deriver,
     findings: &mut Vec<Finding>,
 ) {
-    let mut report_altered = |name: &str, reason| {
+    let mut report_altered = |name: &str, reason: String| {
         findings.push(Finding::DerivedAltered { path: format!("{DIRECTORY}/{name}"), reason });
     };
     let mut manifest = match manifest {
@@ -40,28 +40,11 @@ pub fn check(
         Err(reason) => return report_altered(MANIFEST_FILE, reason),
     };
 
-    // The manifest must not end after the lake's records, or begin after their start.
     let files: Vec<DataFile> = log.files.values().map(|listed| listed.file.clone()).collect();
-    let derived_end = manifest.derived_end_index();
-    let lake_end = files.last().map_or(0, DataFile::end_index);
-    if derived_end > lake_end {
-        let reason = format!("it covers {derived_end} records, more than the lake has");
+    if let Err(reason) = check_manifest_range(&manifest, &files) {
         return report_altered(MANIFEST_FILE, reason);
     }
-
-    let first = files.first().map_or(0, |file| file.first);
-    if manifest.begin > first {
-        let reason = format!("it begins at record {}, the lake at {first}", manifest.begin);
-        return report_altered(MANIFEST_FILE, reason);
-    }
-
-    // Retention deletes the records first, and their derived parts later.
-    manifest.drop_parts_before(first);
-
-    // Parts whose records were not read are skipped too.
-    let part_ends = manifest.parts.iter().map(DerivedPart::end_index);
-    let skipped_end = part_ends.take_while(|end| *end <= begun).last().unwrap_or(0);
-    manifest.drop_parts_before(skipped_end);
+    drop_parts_without_records(&mut manifest, &files, begun);
 
     // Derive each remaining part again, and compare it with its files.
     let mut verifier = match DerivedVerifier::from_manifest(lake, Arc::new(files), &manifest) {
@@ -75,12 +58,49 @@ pub fn check(
         }
     }
 
-    // The files of open records must match those that the last step has left.
+    check_open_record_files(&verifier, &manifest, keys, &mut report_altered);
+}
+
+/// Fails if the manifest ends after the records in `files`, or begins after their start.
+fn check_manifest_range(manifest: &DerivedManifest, files: &[DataFile]) -> Result<(), String> {
+    let derived_end = manifest.derived_end_index();
+    let lake_end = files.last().map_or(0, DataFile::end_index);
+    if derived_end > lake_end {
+        return Err(format!("it covers {derived_end} records, more than the lake has"));
+    }
+
+    let first = files.first().map_or(0, |file| file.first);
+    if manifest.begin > first {
+        return Err(format!("it begins at record {}, the lake at {first}", manifest.begin));
+    }
+    Ok(())
+}
+
+/// Drops the parts whose records were deleted, or lie before the record `first_read`.
+fn drop_parts_without_records(manifest: &mut DerivedManifest, files: &[DataFile], first_read: u64) {
+    // Retention deletes the records first, and their derived parts later.
+    let first_retained = files.first().map_or(0, |file| file.first);
+    manifest.drop_parts_before(first_retained);
+
+    let part_ends = manifest.parts.iter().map(DerivedPart::end_index);
+    let skipped_end = part_ends.take_while(|end| *end <= first_read).last().unwrap_or(0);
+    manifest.drop_parts_before(skipped_end);
+}
+
+/// Compares the files of open records with the records that the verifier's last step left open.
+fn check_open_record_files(
+    verifier: &DerivedVerifier<'_>,
+    manifest: &DerivedManifest,
+    keys: &[PublicKey],
+    report_altered: &mut impl FnMut(&str, String),
+) {
     let open_count = manifest.open.len();
     if open_count != verifier.open.len() {
         let reason = format!("it has an unexpected number of files of open records: {open_count}");
         return report_altered(MANIFEST_FILE, reason);
     }
+
+    let lake = verifier.lake;
     for (stored, expected) in manifest.open.iter().zip(&verifier.open) {
         let Err(reason) = compare_file_with_expected_rows(lake, stored, expected) else { continue };
 

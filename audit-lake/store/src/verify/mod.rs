@@ -164,7 +164,8 @@ impl Default for VerifyOptions<'_> {
     }
 }
 
-/// Verifies the lake in `lake` with the given options.
+/// Verifies the checkpoints, the log, the records and the derived tables of the lake in the
+/// directory `lake`. Tampering is not an error; it is listed in the report's findings.
 pub fn verify_lake(
     lake: &Path,
     keys: &[PublicKey],
@@ -175,7 +176,6 @@ pub fn verify_lake(
         return Err(VerifyError::NoKeys);
     }
     format::check_directory(lake)?;
-
     let table = lake.join(table::DIRECTORY);
 
     // Everything that refers to commits is read before the log. A running lake may commit
@@ -184,32 +184,11 @@ pub fn verify_lake(
     let manifest =
         crate::derived::read_verified_manifest(lake, keys).map_err(|error| error.to_string());
     let heads = retry_if_files_vanish(|| log_heads::read(lake))?;
-    let snapshot_versions = snapshots::list_versions(&table).unwrap_or_default();
+    let mut log = replay_log_and_check_snapshots(&table)?;
 
-    // Replay the log, and check each snapshot against it.
-    let mut log = retry_if_files_vanish(|| {
-        log::replay(&table, |state| check_log_snapshots(&table, state))
-            .map_err(|log::FileError { path, source }| VerifyError::File { path, source })
-    })?;
-    for version in snapshot_versions {
-        if version > log.version {
-            let reason =
-                "the log has no such commit, but a lake would start from this snapshot".to_owned();
-            log.findings.push(Finding::SnapshotDamaged { version, reason });
-        }
-    }
+    // Check the checkpoints, and the signed orders that removed data.
     checkpoints.load_rest_and_check_links(lake, log.checkpoint, keys, external)?;
-
-    let mut report = VerifyReport {
-        lake: std::mem::take(&mut log.lake),
-        leftovers: std::mem::take(&mut log.leftovers),
-        findings: std::mem::take(&mut log.findings),
-        files: log.files.len() as u64,
-        checkpoints: checkpoints.count(),
-        ..VerifyReport::default()
-    };
-
-    report.findings.append(&mut checkpoints.findings);
+    let mut report = start_report(&mut log, &mut checkpoints);
     checkpoints.check_against_log(log.checkpoint, &report.lake, &mut report.findings);
     check_retention_proof(&log, keys, &mut report);
     check_erasure_orders(&mut log, keys, &mut report);
@@ -218,6 +197,59 @@ pub fn verify_lake(
     let from = since.map_or(0, |since| checkpoints.records_sealed_at(since));
     let first_read =
         records::verify_files(&table, &log, &checkpoints, heads, from, progress, &mut report);
+    add_sealed_roots(&checkpoints, tree_sizes, &mut report);
+    report.removed = log.first_retained_position().frontier.size();
+    report.skipped = first_read - report.removed;
+
+    // Check the remaining files: the derived tables, and those that the log does not list.
+    derived::check(lake, manifest, keys, &log, first_read, derive, &mut report.findings);
+    report.leftovers.extend(unreferenced_files(&table, &log)?);
+    separate_uncommitted_files(&table, log.version, &mut report);
+    Ok(report)
+}
+
+/// Replays the table's log, and adds a finding for each snapshot that disagrees with it.
+fn replay_log_and_check_snapshots(table: &Path) -> Result<log::DeltaLog, VerifyError> {
+    // The snapshots are listed first, because a running lake may commit meanwhile.
+    let snapshot_versions = snapshots::list_versions(table).unwrap_or_default();
+    let mut log = retry_if_files_vanish(|| {
+        log::replay(table, |state| check_log_snapshots(table, state))
+            .map_err(|log::FileError { path, source }| VerifyError::File { path, source })
+    })?;
+
+    for version in snapshot_versions {
+        if version > log.version {
+            let reason =
+                "the log has no such commit, but a lake would start from this snapshot".to_owned();
+            log.findings.push(Finding::SnapshotDamaged { version, reason });
+        }
+    }
+    Ok(log)
+}
+
+/// Creates the report, and moves the findings of `log` and `checkpoints` into it.
+fn start_report(
+    log: &mut log::DeltaLog,
+    checkpoints: &mut checkpoint_chain::TrustedCheckpoints,
+) -> VerifyReport {
+    let mut report = VerifyReport {
+        lake: std::mem::take(&mut log.lake),
+        leftovers: std::mem::take(&mut log.leftovers),
+        findings: std::mem::take(&mut log.findings),
+        files: log.files.len() as u64,
+        checkpoints: checkpoints.count(),
+        ..VerifyReport::default()
+    };
+    report.findings.append(&mut checkpoints.findings);
+    report
+}
+
+/// Adds the Merkle root at each of `tree_sizes` that is sealed and has a checkpoint.
+fn add_sealed_roots(
+    checkpoints: &checkpoint_chain::TrustedCheckpoints,
+    tree_sizes: &[u64],
+    report: &mut VerifyReport,
+) {
     for &size in tree_sizes {
         if size <= report.sealed
             && let Some(root) = checkpoints.root_at(size)
@@ -225,15 +257,6 @@ pub fn verify_lake(
             report.roots.insert(size, root);
         }
     }
-    report.removed = log.first_retained_position().frontier.size();
-    report.skipped = first_read - report.removed;
-
-    derived::check(lake, manifest, keys, &log, first_read, derive, &mut report.findings);
-    let unreferenced = unreferenced_files(&table, &log)?;
-    report.leftovers.extend(unreferenced);
-
-    separate_uncommitted_files(&table, log.version, &mut report);
-    Ok(report)
 }
 
 /// Moves the leftovers that a running lake may still commit to the report's `uncommitted` list.

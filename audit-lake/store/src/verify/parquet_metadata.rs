@@ -172,53 +172,69 @@ fn column_statistics(
         nulls: converter.row_group_null_counts(groups)?,
     };
 
+    // Each row group has statistics for all its rows, and may have more for each of its pages.
     let mut statistics = Vec::new();
     let mut group_start = 0;
     for (index, group) in groups.iter().enumerate() {
-        let group_rows = usize::try_from(group.num_rows())
+        let row_count = usize::try_from(group.num_rows())
             .map_err(|error| ParquetError::External(error.into()))?;
-        let group_end = group_start + group_rows;
+        let group_end = group_start + row_count;
+
         statistics.push(by_group.statistics_for_row_range(index, group_start..group_end));
-
-        // A file with a page index also has statistics for each page of the group.
-        if let Some(columns) = metadata.column_index()
-            && let Some(offsets) = metadata.offset_index()
-        {
-            let this_group = [index];
-            let by_page = RangeStatistics {
-                mins: converter.data_page_mins(columns, offsets, &this_group)?,
-                maxes: converter.data_page_maxes(columns, offsets, &this_group)?,
-                nulls: converter.data_page_null_counts(columns, offsets, &this_group)?,
-            };
-
-            // The index must state the same row counts as the headers of the pages themselves.
-            let indexed_counts = converter.data_page_row_counts(offsets, groups, &this_group)?;
-            let mut claimed_counts = Vec::new();
-            if let Some(indexed_counts) = &indexed_counts {
-                let present_counts = indexed_counts.iter().flatten();
-                claimed_counts
-                    .extend(present_counts.filter_map(|count| usize::try_from(count).ok()));
-            }
-
-            let mismatch =
-                || ParquetError::General("its page index does not match its pages".to_owned());
-            let column_index = converter.parquet_column_index().ok_or_else(mismatch)?;
-            let actual_counts = page_row_counts(file, group.column(column_index), group_rows)?;
-            if actual_counts != claimed_counts {
-                return Err(mismatch());
-            }
-
-            // Each page's statistics cover the rows that follow those of the previous page.
-            let mut page_start = group_start;
-            for (page, page_rows) in claimed_counts.into_iter().enumerate() {
-                let page_end = page_start + page_rows;
-                statistics.push(by_page.statistics_for_row_range(page, page_start..page_end));
-                page_start = page_end;
-            }
-        }
+        statistics.extend(page_statistics(
+            file,
+            metadata,
+            &converter,
+            index,
+            group_start..group_end,
+        )?);
         group_start = group_end;
     }
 
+    Ok(statistics)
+}
+
+/// Returns the statistics of each page of the converter's column in one row group. The list is
+/// empty if the file has no page index.
+fn page_statistics(
+    file: &Bytes,
+    metadata: &ParquetMetaData,
+    converter: &StatisticsConverter<'_>,
+    group_index: usize,
+    group_rows: Range<usize>,
+) -> Result<Vec<ClaimedStatistics>, ParquetError> {
+    let (Some(columns), Some(offsets)) = (metadata.column_index(), metadata.offset_index()) else {
+        return Ok(Vec::new());
+    };
+    let this_group = [group_index];
+    let by_page = RangeStatistics {
+        mins: converter.data_page_mins(columns, offsets, &this_group)?,
+        maxes: converter.data_page_maxes(columns, offsets, &this_group)?,
+        nulls: converter.data_page_null_counts(columns, offsets, &this_group)?,
+    };
+
+    // The index must state the same row counts as the headers of the pages themselves.
+    let indexed_counts =
+        converter.data_page_row_counts(offsets, metadata.row_groups(), &this_group)?;
+    let present_counts = indexed_counts.iter().flat_map(|counts| counts.iter().flatten());
+    let claimed_counts: Vec<usize> =
+        present_counts.filter_map(|count| usize::try_from(count).ok()).collect();
+
+    let mismatch = || ParquetError::General("its page index does not match its pages".to_owned());
+    let column_index = converter.parquet_column_index().ok_or_else(mismatch)?;
+    let column = metadata.row_group(group_index).column(column_index);
+    if page_row_counts(file, column, group_rows.len())? != claimed_counts {
+        return Err(mismatch());
+    }
+
+    // Each page's statistics cover the rows that follow those of the previous page.
+    let mut statistics = Vec::new();
+    let mut page_start = group_rows.start;
+    for (page, row_count) in claimed_counts.into_iter().enumerate() {
+        let page_end = page_start + row_count;
+        statistics.push(by_page.statistics_for_row_range(page, page_start..page_end));
+        page_start = page_end;
+    }
     Ok(statistics)
 }
 

@@ -316,9 +316,6 @@ impl RecordVerifier<'_> {
     /// Verifies each record of `batch` and adds it to the Merkle tree. Then checks that the other
     /// columns agree with the records' bytes.
     fn verify_batch(&mut self, file: &DataFile, batch: &RecordBatch) {
-        // A record that was not decoded is reported with this sequence number.
-        const UNKNOWN_SEQ: u64 = 0;
-
         let sources = typed_column::<StringArray>(batch, "source");
         let chains = binary_column(batch, "chain");
         let records = binary_column(batch, "record");
@@ -331,45 +328,20 @@ impl RecordVerifier<'_> {
         let received = typed_column::<TimestampMicrosecondArray>(batch, columns::RECEIVED_COLUMN);
         let mut expected_rows = Vec::with_capacity(batch.num_rows());
         for row in 0..batch.num_rows() {
-            let index = self.position.frontier.size();
             // A merged file has checkpoints inside; the one at its end is checked after it.
+            let index = self.position.frontier.size();
             if index > file.first {
                 self.check_checkpoints_at_position();
             }
 
             // Even a damaged record takes its place in the tree.
-            let location = RecordLocation { file, index };
             let bytes = records.value(row);
             self.position.frontier.push(merkle::leaf_hash(bytes));
 
-            let Some(chain) = ChainHash::from_slice(chains.value(row)) else {
-                let reason = "its chain hash was edited".to_owned();
-                self.report_bad_record(&location, sources.value(row), UNKNOWN_SEQ, reason);
-                continue;
-            };
-            let record = match Record::decode(bytes) {
-                Ok(record) => record,
-                Err(error) => {
-                    self.report_bad_record(
-                        &location,
-                        sources.value(row),
-                        UNKNOWN_SEQ,
-                        error.to_string(),
-                    );
-                    continue;
-                }
-            };
-
-            // Text and values may be missing only if an erasure order covers the record.
-            if detachable::is_detachable_stripped(bytes)
-                && !self.log.erasures.iter().any(|erasure| erasure.order.covers(index, &record))
-            {
-                let reason = "its text and values were removed without an erasure order".to_owned();
-                self.report_bad_record(&location, &record.source, record.seq, reason);
-            }
-            self.check_chain_link(&location, &record, bytes, chain);
-
-            let mut expected_row = RecordRow::new(index, &record, bytes.to_vec(), &chain.0);
+            let location = RecordLocation { file, index };
+            let verified =
+                self.verify_record(&location, sources.value(row), chains.value(row), bytes);
+            let Some(mut expected_row) = verified else { continue };
             expected_row.received_at =
                 received.map(|times| self.receive_time_if_plausible(index, times, row));
             expected_rows.push(expected_row);
@@ -379,6 +351,44 @@ impl RecordVerifier<'_> {
         if expected_rows.len() == batch.num_rows() {
             self.check_columns_match_records(file, batch, &expected_rows);
         }
+    }
+
+    /// Verifies the record in `bytes`, and reports its problems. Returns the row that the lake
+    /// should have stored for it, or `None` if the record or its chain hash cannot be decoded.
+    fn verify_record(
+        &mut self,
+        location: &RecordLocation<'_>,
+        stored_source: &str,
+        stored_chain: &[u8],
+        bytes: &[u8],
+    ) -> Option<RecordRow> {
+        // A record that was not decoded is reported with this sequence number.
+        const UNKNOWN_SEQ: u64 = 0;
+
+        let Some(chain) = ChainHash::from_slice(stored_chain) else {
+            let reason = "its chain hash was edited".to_owned();
+            self.report_bad_record(location, stored_source, UNKNOWN_SEQ, reason);
+            return None;
+        };
+        let record = match Record::decode(bytes) {
+            Ok(record) => record,
+            Err(error) => {
+                self.report_bad_record(location, stored_source, UNKNOWN_SEQ, error.to_string());
+                return None;
+            }
+        };
+
+        // Text and values may be missing only if an erasure order covers the record.
+        let index = location.index;
+        if detachable::is_detachable_stripped(bytes)
+            && !self.log.erasures.iter().any(|erasure| erasure.order.covers(index, &record))
+        {
+            let reason = "its text and values were removed without an erasure order".to_owned();
+            self.report_bad_record(location, &record.source, record.seq, reason);
+        }
+
+        self.check_chain_link(location, &record, bytes, chain);
+        Some(RecordRow::new(index, &record, bytes.to_vec(), &chain.0))
     }
 
     /// Returns a record's receive time if the checkpoints make it plausible, and `i64::MIN`

@@ -69,6 +69,13 @@ impl WitnessProgress {
         self.unknown_sizes.is_power_of_two()
     }
 
+    /// Makes the pending tree, which has `size` records, the witness's latest, and clears its
+    /// failures.
+    fn record_cosignature(&mut self, size: u64, cosigned_at: Timestamp) {
+        let tree = self.pending.take().unwrap_or_default();
+        *self = Self { size, cosigned_at: Some(cosigned_at), tree, ..Self::default() };
+    }
+
     fn record_failure(&mut self, problem: String, now: Timestamp) {
         self.size = self.known_tree().size();
         self.failures += 1;
@@ -130,7 +137,8 @@ impl WitnessingState {
         Some((progress, self.notes.iter().find(|it| Some(it.size) == progress.pending_size())?))
     }
 
-    /// Applies a reply at the time `now`, when the lake has sealed `records`. Returns true if the request should be repeated at once.
+    /// Records a witness's reply to the request to cosign its pending tree. `records` is the number
+    /// of records that the lake has sealed. Returns true if the request should be repeated at once.
     pub(super) fn apply_reply(
         &mut self,
         witness: &Witness,
@@ -139,7 +147,6 @@ impl WitnessingState {
         now: Timestamp,
         may_repeat: bool,
     ) -> bool {
-        // The reply is about the note of the witness's pending tree.
         let Some(progress) = self.witnesses.get_mut(&witness.name) else { return false };
         let pending_size = progress.pending_size();
         let pending_note = self.notes.iter_mut().find(|note| Some(note.size) == pending_size);
@@ -148,31 +155,20 @@ impl WitnessingState {
             return false;
         };
 
-        // Every case that does not return early counts as a failure.
-        let mut problem = reply.describe_failure();
-        match reply {
-            WitnessReply::Cosigned(lines) => {
-                let cosigned_at = note.add_cosignature(&witness.key, &lines);
-                // A valid cosignature makes the pending tree the witness's latest.
-                if cosigned_at.is_some() {
-                    let tree = progress.pending.take().unwrap_or_default();
-                    *progress = WitnessProgress {
-                        size: note.size,
-                        cosigned_at,
-                        tree,
-                        ..WitnessProgress::default()
-                    };
+        // A success or a repeated request returns. Every other reply yields a problem to record.
+        let description = reply.describe_failure();
+        let problem = match reply {
+            WitnessReply::Cosigned(lines) => match note.add_cosignature(&witness.key, &lines) {
+                Some(cosigned_at) => {
+                    progress.record_cosignature(note.size, cosigned_at);
                     return false;
                 }
-            }
+                None => description,
+            },
             // The witness already has a larger tree, so it cannot cosign this one.
             WitnessReply::OtherSize(size) if size > note.size => {
                 progress.pending = None;
-                if size > records {
-                    problem = format!(
-                        "has seen {size} records, but the lake has {records}: it was rolled back or restored, or the witness is faulty"
-                    );
-                }
+                if size > records { describe_witness_ahead(size, records) } else { description }
             }
             // The proof must start from the size that the witness reports.
             WitnessReply::OtherSize(size) => {
@@ -180,12 +176,16 @@ impl WitnessingState {
                     progress.size = size;
                     return true;
                 }
+                description
             }
             // The witness has refused the tree.
-            WitnessReply::Inconsistent | WitnessReply::UnknownLake => progress.pending = None,
+            WitnessReply::Inconsistent | WitnessReply::UnknownLake => {
+                progress.pending = None;
+                description
+            }
             // The witness may have accepted the tree anyway, so it stays pending.
-            WitnessReply::Failed(_) => {}
-        }
+            WitnessReply::Failed(_) => description,
+        };
 
         tracing::warn!(
             witness = witness.name,
@@ -229,6 +229,13 @@ impl WitnessingState {
 
         self.write(lake)
     }
+}
+
+/// Describes a witness that has seen a tree of `size` records, although the lake has fewer.
+fn describe_witness_ahead(size: u64, records: u64) -> String {
+    format!(
+        "has seen {size} records, but the lake has {records}: it was rolled back or restored, or the witness is faulty"
+    )
 }
 
 fn write_file(lake: &Path, name: &str, text: &str) -> Result<(), StoreError> {

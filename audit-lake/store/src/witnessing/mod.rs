@@ -134,41 +134,52 @@ impl CheckpointSubmitter {
         // The note is stored before it is sent, so a witness never has a tree that the lake lacks.
         let note = CheckpointNote::sign(&self.origin, tree, &self.key);
         self.state.start_round(tree, note);
-        run_blocking(|| {
-            self.state.write(&self.lake.directory)?;
-            match &self.mirror {
-                Some(mirror) => mirror.sync_bucket(&self.lake),
-                None => Ok(()),
-            }
-        })?;
+        run_blocking(|| self.store_and_mirror_state())?;
 
-        // The witnesses are asked in parallel. A first reply may only reveal the size of a
-        // witness's tree, and that witness is then asked again.
+        // A first reply may only reveal the size of a witness's tree. That witness is asked again.
         let policy = self.config.policy.clone();
         let mut waiting: Vec<&Witness> = policy.witnesses().iter().collect();
         for attempts_left in (0..REQUESTS_PER_ROUND).rev() {
             let requests = run_blocking(|| self.build_requests(&waiting, stop));
-            let mut calls = Vec::new();
+            let mut submissions = Vec::new();
             for (witness, request) in waiting.iter().copied().zip(requests) {
-                calls.push(submit_to_witness(witness, request));
+                submissions.push(submit_to_witness(witness, request));
             }
-            let replies = futures::future::join_all(calls).await;
+            let replies = futures::future::join_all(submissions).await;
 
-            let records = tree.size();
-            let now = (self.clock)();
             let may_repeat = attempts_left > 0;
-            let mut still_waiting = Vec::new();
-            for (witness, reply) in waiting.into_iter().zip(replies) {
-                let should_repeat =
-                    self.state.apply_reply(witness, reply, records, now, may_repeat);
-                if should_repeat {
-                    still_waiting.push(witness);
-                }
-            }
-            waiting = still_waiting;
+            waiting = self.apply_replies(waiting, replies, tree.size(), may_repeat);
         }
 
         run_blocking(|| self.state.finish_round(&policy, &self.lake.directory, (self.clock)()))
+    }
+
+    /// Writes the state to the lake's directory, and updates the bucket if there is one.
+    fn store_and_mirror_state(&self) -> Result<(), StoreError> {
+        self.state.write(&self.lake.directory)?;
+        match &self.mirror {
+            Some(mirror) => mirror.sync_bucket(&self.lake),
+            None => Ok(()),
+        }
+    }
+
+    /// Records the reply of each witness, and returns the witnesses that must be asked again.
+    fn apply_replies<'w>(
+        &mut self,
+        witnesses: Vec<&'w Witness>,
+        replies: Vec<WitnessReply>,
+        records: u64,
+        may_repeat: bool,
+    ) -> Vec<&'w Witness> {
+        let now = (self.clock)();
+        let mut still_waiting = Vec::new();
+        for (witness, reply) in witnesses.into_iter().zip(replies) {
+            let should_repeat = self.state.apply_reply(witness, reply, records, now, may_repeat);
+            if should_repeat {
+                still_waiting.push(witness);
+            }
+        }
+        still_waiting
     }
 
     /// Returns the request for each witness, or the reason why there is none.

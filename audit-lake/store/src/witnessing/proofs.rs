@@ -65,7 +65,7 @@ fn read_leaves(
 ) -> Result<(), StoreError> {
     let mut next_index = range.start;
     while next_index < range.end && !stop.is_cancelled() {
-        // A long read outlasts the files that a merge replaces, so each file comes from the current list.
+        // A merge may replace files during a long read, so each file comes from the current list.
         let files = lake.files();
         let file_index = files.partition_point(|file| file.end_index() <= next_index);
         let Some(file) = files.get(file_index) else { break };
@@ -75,32 +75,43 @@ fn read_leaves(
         }
 
         let end = file.end_index().min(range.end);
-        let row_offset = usize::try_from(next_index - file.first).unwrap_or(usize::MAX);
-        let row_count = usize::try_from(end - next_index).unwrap_or(usize::MAX);
-
-        // Read only the records' bytes, and only the rows within the range.
-        let path = lake.directory.join(table::DIRECTORY).join(&file.path);
-        let opened = std::fs::File::open(&path).map_err(file_error(&path))?;
-        let builder = ParquetRecordBatchReaderBuilder::try_new(opened)?;
-        let record_column = ProjectionMask::columns(builder.parquet_schema(), [RECORD_COLUMN]);
-        let reader = builder
-            .with_projection(record_column)
-            .with_offset(row_offset)
-            .with_limit(row_count)
-            .with_batch_size(records_per_read_batch(file))
-            .build()?;
-
-        for batch in reader {
-            let batch = batch?;
-            let Some(column) = batch.columns().first() else { continue };
-            let Some(records) = column.as_binary_opt::<i32>() else { continue };
-            for record in records.iter().flatten() {
-                take(leaf_hash(record));
-            }
-        }
+        read_leaves_of_file(lake, file, next_index..end, &mut take)?;
         next_index = end;
     }
 
+    Ok(())
+}
+
+/// Calls `take` with the leaf of each record in `range`, which must lie within `file`.
+fn read_leaves_of_file(
+    lake: &LakeState,
+    file: &table::DataFile,
+    range: Range<u64>,
+    take: &mut impl FnMut(MerkleHash),
+) -> Result<(), StoreError> {
+    let row_offset = usize::try_from(range.start - file.first).unwrap_or(usize::MAX);
+    let row_count = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
+
+    // Read only the records' bytes, and only the rows within the range.
+    let path = lake.directory.join(table::DIRECTORY).join(&file.path);
+    let opened = std::fs::File::open(&path).map_err(file_error(&path))?;
+    let builder = ParquetRecordBatchReaderBuilder::try_new(opened)?;
+    let record_column = ProjectionMask::columns(builder.parquet_schema(), [RECORD_COLUMN]);
+    let reader = builder
+        .with_projection(record_column)
+        .with_offset(row_offset)
+        .with_limit(row_count)
+        .with_batch_size(records_per_read_batch(file))
+        .build()?;
+
+    for batch in reader {
+        let batch = batch?;
+        let Some(column) = batch.columns().first() else { continue };
+        let Some(records) = column.as_binary_opt::<i32>() else { continue };
+        for record in records.iter().flatten() {
+            take(leaf_hash(record));
+        }
+    }
     Ok(())
 }
 
