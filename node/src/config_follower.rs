@@ -316,28 +316,8 @@ impl ConfigFollower {
             return Ok(());
         }
 
-        let channel =
-            self.identity.borrow().channel(&self.node.control_plane, PeerRole::ControlPlane);
-        let channel = channel.map_err(|error| error.to_string())?;
-
-        // Subscribe. The first message tells the control plane which epoch this node has.
         let (outbox, outgoing) = mpsc::channel(OUTGOING_MESSAGES_MAX);
-        let hello = v1::EdgeHello {
-            software_version: env!("CARGO_PKG_VERSION").to_owned(),
-            epoch: self.store.epoch().0,
-            signed_epoch: self.store.signed_epoch().cloned(),
-            can_upload_config: self.store.size_bytes() <= SENT_CONFIG_BYTES_MAX,
-            key_version: self.identity.borrow().key_version,
-        };
-        send_to_control(&outbox, ToControl::Hello(hello)).await?;
-
-        let mut incoming = EdgeServiceClient::new(channel)
-            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-            .subscribe(ReceiverStream::new(outgoing))
-            .await
-            .inspect_err(|status| self.handle_removal_status(status))
-            .map_err(|status| format_error_chain(&status))?
-            .into_inner();
+        let mut incoming = self.subscribe_to_control_plane(&outbox, outgoing).await?;
 
         self.has_sent_config = false;
         let mut heartbeat_timer = tokio::time::interval(HEARTBEAT_INTERVAL);
@@ -347,26 +327,14 @@ impl ConfigFollower {
 
         loop {
             tokio::select! {
-                received = incoming.next() => {
-                    let Some(received) = received else { return Ok(()) };
-                    let v1::ControlToEdge { message } = match received {
-                        Ok(envelope) => envelope,
-                        Err(status) => {
-                            self.handle_removal_status(&status);
-                            return Err(format_error_chain(&status));
-                        }
-                    };
-
-                    // A large message arrives in chunks, and is handled once it is complete.
-                    if let Some(FromControl::Chunk(chunk)) = message {
-                        let assembled = assembler.add(&chunk).map_err(|error| error.to_string())?;
-                        if let Some(complete) = assembled {
-                            self.handle_message(complete.message, &outbox).await?;
-                        }
-                    } else {
-                        self.handle_message(message, &outbox).await?;
+                received = incoming.next() => match received {
+                    Some(Ok(envelope)) => self.handle_envelope(envelope, &mut assembler, &outbox).await?,
+                    Some(Err(status)) => {
+                        self.handle_removal_status(&status);
+                        return Err(format_error_chain(&status));
                     }
-                }
+                    None => return Ok(()),
+                },
                 Some(answer) = self.replies.recv() => send_to_control(&outbox, answer).await?,
                 _ = heartbeat_timer.tick() => {
                     let now_micros = (self.ports.clock)().0;
@@ -386,6 +354,55 @@ impl ConfigFollower {
         }
     }
 
+    /// Subscribes to the control plane, and returns the stream of its messages. `outbox` and
+    /// `outgoing` are the two ends of the channel for this node's messages.
+    async fn subscribe_to_control_plane(
+        &mut self,
+        outbox: &mpsc::Sender<v1::EdgeToControl>,
+        outgoing: mpsc::Receiver<v1::EdgeToControl>,
+    ) -> Result<tonic::Streaming<v1::ControlToEdge>, String> {
+        let channel =
+            self.identity.borrow().channel(&self.node.control_plane, PeerRole::ControlPlane);
+        let channel = channel.map_err(|error| error.to_string())?;
+
+        // The first message tells the control plane which epoch this node has.
+        let hello = v1::EdgeHello {
+            software_version: env!("CARGO_PKG_VERSION").to_owned(),
+            epoch: self.store.epoch().0,
+            signed_epoch: self.store.signed_epoch().cloned(),
+            can_upload_config: self.store.size_bytes() <= SENT_CONFIG_BYTES_MAX,
+            key_version: self.identity.borrow().key_version,
+        };
+        send_to_control(outbox, ToControl::Hello(hello)).await?;
+
+        let response = EdgeServiceClient::new(channel)
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+            .subscribe(ReceiverStream::new(outgoing))
+            .await
+            .inspect_err(|status| self.handle_removal_status(status))
+            .map_err(|status| format_error_chain(&status))?;
+        Ok(response.into_inner())
+    }
+
+    /// Handles the message in `envelope`. A large message arrives in chunks, and is handled once it
+    /// is complete.
+    async fn handle_envelope(
+        &mut self,
+        envelope: v1::ControlToEdge,
+        assembler: &mut ChunkAssembler,
+        outbox: &mpsc::Sender<v1::EdgeToControl>,
+    ) -> Result<(), String> {
+        let message = match envelope.message {
+            Some(FromControl::Chunk(chunk)) => {
+                let assembled = assembler.add(&chunk).map_err(|error| error.to_string())?;
+                let Some(complete) = assembled else { return Ok(()) };
+                complete.message
+            }
+            message => message,
+        };
+        self.handle_message(message, outbox).await
+    }
+
     /// Handles one message from the control plane. An error ends the connection.
     async fn handle_message(
         &mut self,
@@ -394,34 +411,30 @@ impl ConfigFollower {
     ) -> Result<(), String> {
         self.fail_if_signing_key_changed(message.as_ref())?;
 
-        // Only a snapshot or a delta has an outcome: its epoch, and whether it was applied.
-        let mut is_newest = false;
-        let update_outcome = match message {
+        match message {
             Some(FromControl::Snapshot(snapshot)) => {
                 let epoch = snapshot.signed.as_ref().map_or(0, offered_epoch);
                 let applied = self.verify_and_apply_config(|store| store.accept_snapshot(snapshot));
-                Some((epoch, applied))
+                self.ack_or_reject_epoch(epoch, applied, send).await?;
             }
             Some(FromControl::Delta(delta)) => {
                 let epoch = delta.signed.as_ref().map_or(0, offered_epoch);
                 let applied = self.apply_delta(delta);
-                Some((epoch, applied))
+                self.ack_or_reject_epoch(epoch, applied, send).await?;
             }
             Some(FromControl::Keepalive(keepalive)) => {
-                is_newest = self.handle_keepalive(keepalive, send).await?;
-                None
+                let has_newest_epoch = self.handle_keepalive(keepalive, send).await?;
+                if has_newest_epoch {
+                    self.record_contact();
+                }
             }
             // The remaining messages are commands, which the node executes.
             Some(FromControl::EndSessions(v1::EndSessions { principal })) => {
                 let principal =
                     principal.parse().map_err(|error| format!("end_sessions: {error}"))?;
-                let _ = self.commands.send(NodeCommand::EndSessions(principal)).await;
-                None
+                self.forward(NodeCommand::EndSessions(principal)).await;
             }
-            Some(FromControl::Revocation(revocation)) => {
-                self.forward_revocation(revocation).await;
-                None
-            }
+            Some(FromControl::Revocation(revocation)) => self.forward_revocation(revocation).await,
             Some(FromControl::ListSessions(command)) => {
                 self.forward(NodeCommand::ListSessions(command)).await
             }
@@ -442,16 +455,14 @@ impl ConfigFollower {
                     "the control plane sent a message that this version does not know".into()
                 );
             }
-        };
-
-        self.ack_or_reject_epoch(update_outcome, is_newest, send).await
+        }
+        Ok(())
     }
 
-    /// Passes a command to the node. Returns `None`, because a command has no epoch to acknowledge.
-    async fn forward<T>(&self, command: NodeCommand) -> Option<T> {
+    /// Passes a command to the node.
+    async fn forward(&self, command: NodeCommand) {
         // Sending fails only if the node is stopping.
         let _ = self.commands.send(command).await;
-        None
     }
 
     /// Ends the connection if a configuration has a new signing key. The renewal before the next connection brings that key.
@@ -479,36 +490,35 @@ impl ConfigFollower {
         }
     }
 
-    /// Acknowledges or rejects an offered epoch. `update` has that epoch and the result of applying
-    /// it, if the message was an update. `is_newest` is true if the control plane reported that
-    /// this node has the latest epoch.
+    /// Acknowledges or rejects an offered `epoch`, depending on the result of applying it.
     async fn ack_or_reject_epoch(
         &mut self,
-        update: Option<(u64, Result<(), String>)>,
-        is_newest: bool,
+        epoch: u64,
+        applied: Result<(), String>,
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<(), String> {
-        // E5: contact only counts if the node has the current configuration. A rejected or missing
-        // update must not keep old permissions in effect beyond the environment's staleness limit.
-        let was_applied = matches!(update, Some((_, Ok(()))));
-        if is_newest || was_applied {
-            let contact = LastContact::just_now((self.ports.clock)());
-            self.last_contact.send_replace(contact);
-            self.contact_file.save_if_due(self.store.epoch(), contact);
-        }
-
-        match update {
-            None => Ok(()),
-            Some((epoch, Ok(()))) => {
+        match applied {
+            Ok(()) => {
+                self.record_contact();
                 // An epoch is acknowledged only after it has been written to disk.
                 self.unsaved_epoch = Some(epoch);
                 self.persist_and_ack(send).await
             }
-            Some((epoch, Err(reason))) => {
+            Err(reason) => {
                 tracing::warn!(epoch, %reason, "rejected a configuration");
                 send_to_control(send, ToControl::Reject(v1::EpochReject { epoch, reason })).await
             }
         }
+    }
+
+    /// Records a contact with the control plane.
+    ///
+    /// E5: contact only counts if the node has the current configuration. A rejected or missing
+    /// update must not keep old permissions in effect beyond the environment's staleness limit.
+    fn record_contact(&mut self) {
+        let contact = LastContact::just_now((self.ports.clock)());
+        self.last_contact.send_replace(contact);
+        self.contact_file.save_if_due(self.store.epoch(), contact);
     }
 
     /// Handles a keepalive, and records the control plane's addresses. Returns true if this node

@@ -159,36 +159,39 @@ impl UsageTable {
     /// count is dropped if there is no room for it.
     fn merge_count(&mut self, key: UsageKey, usage: Usage) {
         let stored = self.counts.get(&key).copied();
-        let (is_bits, node) = key.quota_key();
-        match stored {
+        if let Some((previous_usage, previous_change)) = stored {
             // Counts only grow, so a report that raises nothing is not a change.
-            Some((previous_usage, _)) if max_usage(previous_usage, usage) == previous_usage => {
+            if max_usage(previous_usage, usage) == previous_usage {
                 return;
             }
             // The index keeps only the latest change of each count.
-            Some((_, change)) => {
-                self.changes.remove(&change);
-            }
-            // A new count must fit both its node's quota and the total for its kind of counter.
-            None => {
-                let total: usize = self
-                    .quota_usage
-                    .iter()
-                    .filter(|((kind, _), _)| *kind == is_bits)
-                    .map(|(_, node_total)| node_total)
-                    .sum();
-                let node_total = self.quota_usage.entry((is_bits, node.to_owned())).or_default();
-                if *node_total >= COUNTS_PER_NODE_MAX || total >= COUNTS_MAX {
-                    return;
-                }
-                *node_total += 1;
-            }
+            self.changes.remove(&previous_change);
+        } else if !self.try_reserve_quota(&key) {
+            return;
         }
 
         self.last_change += 1;
         self.changes.insert(self.last_change, key.clone());
         let previous_usage = stored.map(|(usage, _)| usage).unwrap_or_default();
         self.counts.insert(key, (max_usage(previous_usage, usage), self.last_change));
+    }
+
+    /// Reserves room for a new count. Returns false unless it fits both its node's quota and the
+    /// total for its kind of counter.
+    fn try_reserve_quota(&mut self, key: &UsageKey) -> bool {
+        let (is_bits, node) = key.quota_key();
+        let total: usize = self
+            .quota_usage
+            .iter()
+            .filter(|((kind, _), _)| *kind == is_bits)
+            .map(|(_, node_total)| node_total)
+            .sum();
+        let node_total = self.quota_usage.entry((is_bits, node.to_owned())).or_default();
+        if *node_total >= COUNTS_PER_NODE_MAX || total >= COUNTS_MAX {
+            return false;
+        }
+        *node_total += 1;
+        true
     }
 
     /// Drops the counts that have left their budget's time window.
