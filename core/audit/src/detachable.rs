@@ -79,7 +79,11 @@ pub(crate) fn encode(record: &Record, content: &DetachableContent, salt: Salt, o
     out.extend_from_slice(&section);
 }
 
-/// Decodes a record that was written with a detachable section, which holds its SQL and values.
+/// Decodes an audit record that has a detachable section.
+///
+/// The record's SQL and values are kept in that section, so that they can be erased without
+/// changing the record's hash. The hashed fields hold only placeholders for them, and a digest of
+/// the section. If the section is present, its content replaces the placeholders.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     // The layout is: header, fields, digest of the section, section.
     let section_start = hashed_part_end(bytes).ok_or(DecodeError::Truncated("record"))?;
@@ -99,6 +103,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
         return Err(DecodeError::Detachable("does not match the digest of its SQL and values"));
     }
 
+    // The salt only keeps the digest from revealing erased content, so it is skipped.
     let mut reader = CanonicalReader::new(section);
     reader.read_array::<SALT_BYTES>("salt")?;
     let content = placeholders.decode_same_kind(&mut reader)?;

@@ -204,7 +204,11 @@ pub struct DisclosureRef<'a> {
     pub possible: Option<PossibleDisclosure>,
 }
 
-/// Appends a disclosure record, with the same bytes as [`crate::Record::encode`].
+/// Appends to `out` the audit record that tells which sensitive values a statement returned, with
+/// the same bytes as [`crate::Record::encode`].
+///
+/// The layout is: hashed fields, digest of the detachable section, detachable section. That section
+/// holds `salt` and the values' digests, and can be erased without changing any hash.
 pub fn encode_disclosure(
     header: RecordHeader<'_>,
     disclosure: &DisclosureRef<'_>,

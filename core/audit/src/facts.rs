@@ -142,8 +142,9 @@ impl CanonicalCodec for FactsDigest {
 }
 
 impl RecordedFacts {
-    /// Extracts the facts that rules can see from the analysis result. `tags_of` returns all tags
-    /// of a column.
+    /// Converts what the analysis found out about a statement into the form that the audit log
+    /// stores, so that policy rules can later be evaluated on it again. Only the facts that a rule
+    /// can read are kept. `tags_of` returns all sensitivity tags of a column.
     #[must_use]
     pub fn new(
         facts: &StatementFacts,
@@ -187,6 +188,7 @@ impl RecordedFacts {
         let with_tags = |relations: &BTreeSet<RelationUse>| {
             relations.iter().map(|relation| RelationFacts::new(relation, &tags_of)).collect()
         };
+        // `opaque` lists the reasons why parts of the statement could not be analyzed.
         let opaque_parts = opaque.iter().map(|reason| OpaquePart {
             reason: reason.as_str().to_owned(),
             detail: reason.detail().to_owned(),

@@ -309,7 +309,11 @@ impl BindValuesPrefix {
     }
 }
 
-/// Appends an intent record, with the same bytes as [`crate::Record::encode`]. `seal` must come from
+/// Appends to `out` the audit record that announces a statement before it runs (its "intent"), with
+/// the same bytes as [`crate::Record::encode`].
+///
+/// The SQL and the bind values go into a detachable section after the hashed fields, so that they
+/// can be erased later. `seal` is that section's digest and salt, and must come from
 /// [`SaltedDigest::for_intent`].
 pub fn encode_intent(
     header: RecordHeader<'_>,
@@ -324,7 +328,8 @@ pub fn encode_intent(
         return;
     };
 
-    // The hashed part has only a placeholder for the bind values.
+    // The hashed part has only a placeholder for the bind values: their number if they are in the
+    // clear, and 0 if they are encrypted (`Sealed`).
     let redacted_binds = match intent.binds {
         BindValuesRef::Clear(count, _) => BindValuesRef::Redacted(count),
         BindValuesRef::Sealed(_) => BindValuesRef::Redacted(0),

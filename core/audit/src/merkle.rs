@@ -199,8 +199,11 @@ pub fn consistency_proof(
     Ok(proof)
 }
 
-/// Verifies that the tree with `new_size` and `new_root` extends the tree with `old_size` and
-/// `old_root`.
+/// Verifies an RFC 6962 consistency proof: that the Merkle tree with `new_size` leaves and
+/// `new_root` extends the tree with `old_size` leaves and `old_root`.
+///
+/// The proof holds the sibling hashes on the path from the old tree's last leaf to the new root.
+/// Both roots are recomputed from them, and must match.
 pub fn verify_consistency(
     old_size: u64,
     old_root: MerkleHash,
@@ -242,6 +245,7 @@ pub fn verify_consistency(
     let mut old_hash = subtree_root;
     let mut new_hash = subtree_root;
     while last_node > 0 {
+        // A left child at the end of its level has no sibling, and moves up unchanged.
         if is_right_child(node) {
             let left_sibling = hashes.next().ok_or(MerkleError::Length)?;
             old_hash = node_hash(left_sibling, old_hash);

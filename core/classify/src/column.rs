@@ -67,7 +67,10 @@ pub(crate) fn build_finding(
     }
 }
 
-/// Returns the tags besides `tag` of the data in a column of text or documents.
+/// Returns the further kinds of sensitive data, as tags, in a column whose main tag is `tag`.
+///
+/// A column of text or documents can mix kinds, such as notes that contain phone numbers. Columns
+/// of other types have no further tags.
 pub(crate) fn find_other_tags(sample: &ColumnSample, tag: &Tag) -> BTreeSet<Tag> {
     if !is_text_or_document(sample) {
         return BTreeSet::new();
@@ -87,6 +90,7 @@ pub(crate) fn find_other_tags(sample: &ColumnSample, tag: &Tag) -> BTreeSet<Tag>
         || tag.as_str() == DataCategory::Key.as_str();
     let is_document = matches!(classify_column_type(sample), TypeClass::Document);
     for value in values {
+        // Skip the values that cannot have other data inside them.
         if !may_embed_values(value) {
             continue;
         }
@@ -526,7 +530,8 @@ fn assess_unmatched_text(column_name: &str, values: &[&str]) -> ColumnAssessment
     ColumnAssessment::Unsure("unrecognized text")
 }
 
-/// Assesses a numeric column. `hint` is the category that the column name suggests.
+/// Decides from its sampled `values` whether a numeric column holds sensitive data. `hint` is the
+/// category that the column's name suggests. The numbers below are confidences, in percent.
 fn assess_numeric(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
     // Card numbers and identity numbers can be recognized by their values.
     if let Some(assessment) = detect_payment_cards(hint, values) {
@@ -536,7 +541,8 @@ fn assess_numeric(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessme
         return assessment;
     }
 
-    // Any other category needs a hint that the values do not contradict.
+    // Other sensitive numbers look like any number. They count only if the column's name suggests
+    // them and the values, if there are any, do not contradict it.
     let harmless = ColumnAssessment::Harmless(85, "numbers with no sign of personal data");
     let Some(kind) = hint else { return harmless };
 

@@ -62,7 +62,8 @@ pub(crate) fn assess_documents(documents: &[&str]) -> Option<ColumnAssessment> {
     Some(ColumnAssessment::Is(DataCategory::FreeText, 70, reason.to_owned()))
 }
 
-/// Returns the keys and values in a YAML, XML or JSON-like document, without fully parsing it.
+/// Returns the keys and values in a YAML, XML or JSON-like document, without fully parsing it. The
+/// result is approximate, and may include text that is neither.
 fn split_keys_and_values(document: &str) -> Vec<DocumentPart<'_>> {
     let is_yaml = document.starts_with("---");
     if is_yaml {
@@ -81,11 +82,13 @@ fn split_keys_and_values(document: &str) -> Vec<DocumentPart<'_>> {
         }
     }
 
-    // A document can be inside a string of another, so the text between any two quotes may be a
-    // string. It is a key if `:` or `=` follows it.
+    // Quoted strings occur in JSON and in XML attributes. A document can be nested in a string of
+    // another, so opening and closing quotes cannot be told apart, and the text between any two
+    // quotes counts as a string. It is a key if `:` or `=` follows it.
     for quote in ['"', '\''] {
         let mut pieces = document.split(quote).skip(1).peekable();
         while let Some(piece) = pieces.next() {
+            // In a nested document, the closing quote is escaped with backslashes.
             let string = piece.trim_end_matches('\\');
             let next_piece = pieces.peek().copied().unwrap_or_default();
             if next_piece.trim_start().starts_with([':', '=']) {

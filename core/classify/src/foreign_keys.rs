@@ -14,11 +14,12 @@ use crate::tags::DataCategory;
 /// The confidence, in percent, at or above which a harmless column is not screened.
 const CONCLUSIVE_PERCENT_MIN: u8 = 70;
 
-/// Propagates tags along foreign keys, in both directions, to columns that were classified as
-/// harmless with high confidence.
+/// Copies sensitivity tags along foreign keys, in both directions, because both ends of a key hold
+/// the same values.
 ///
-/// Uncertain columns are unchanged: `unclassified` columns stay masked, and low-confidence columns
-/// stay screened. Creating a foreign key must not remove either protection.
+/// Only a column that was confidently classified as harmless receives a tag. An uncertain column is
+/// already protected, by a mask or by a scan of query results, and creating a foreign key must not
+/// change that.
 pub fn propagate_tags(findings: &mut [ColumnClassification], catalog: &Catalog) {
     let mut column_pairs = Vec::new();
     for key in catalog.implicit_code().keys.iter() {
@@ -30,6 +31,7 @@ pub fn propagate_tags(findings: &mut [ColumnClassification], catalog: &Catalog) 
         finding_indexes.insert(finding.column.clone(), index);
     }
 
+    // Foreign keys also show which tables are about employees.
     tag_pay_and_appraisal_columns(findings, &finding_indexes, catalog);
 
     // Repeat until nothing changes, so that tags follow chains of foreign keys. The loop ends,
@@ -47,7 +49,10 @@ pub fn propagate_tags(findings: &mut [ColumnClassification], catalog: &Catalog) 
     }
 }
 
-/// Tags pay and assessments in the tables that reference only tables of people with a salary.
+/// Tags the columns that hold pay or performance assessments, in tables that belong to employees.
+///
+/// A column such as `bonus` is sensitive only if its table is about employees. This infers that
+/// from foreign keys: all of the table's keys must reference tables of people with a salary.
 /// `finding_indexes` has the position of each column in `findings`.
 fn tag_pay_and_appraisal_columns(
     findings: &mut [ColumnClassification],

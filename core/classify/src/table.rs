@@ -116,7 +116,9 @@ fn finding_from_names(sample: &ColumnSample) -> Option<ColumnFinding> {
     Some(build_finding(&sample.column, Some(kind), SMALL_SAMPLE_CONFIDENCE_MAX, reason))
 }
 
-/// Returns the finding for a column that was assessed as harmless with `confidence` percent.
+/// Returns the final classification of a column whose own name and values look harmless, with
+/// `confidence` percent and for `reason`. `is_personal_table` is true if its table has personal
+/// data. The numbers below are confidences too.
 fn finding_for_harmless(
     sample: &ColumnSample,
     confidence: u8,
@@ -135,7 +137,8 @@ fn finding_for_harmless(
         return build_finding(column, Some(DataCategory::BirthDate), 65, reason.to_owned());
     }
 
-    // The lower confidence keeps the column's values screened.
+    // A small sample can miss sensitive values. The confidence is therefore capped, because query
+    // results are still scanned for a column with low confidence.
     if is_small_sample(sample) {
         let confidence = confidence.min(SMALL_SAMPLE_CONFIDENCE_MAX);
         return build_finding(column, None, confidence, format!("{reason} (small sample)"));

@@ -230,8 +230,9 @@ fn is_health_condition(sample: &ColumnSample, name: &[String], values: &[&str]) 
         }
 }
 
-/// Returns whether the values could be identity numbers of a country that no detector knows. `name`
-/// has the words of the column's name.
+/// Returns true if a column's sampled `values` could be identity numbers of a country that no
+/// detector knows. `name` has the words of the column's name. The word lists that it is compared
+/// with are separated by spaces.
 fn could_be_national_id(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
     if values.len() < SAME_LENGTH_VALUES_MIN {
         return false;

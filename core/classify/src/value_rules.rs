@@ -115,7 +115,9 @@ pub(crate) fn detect_by_value(
         .or_else(|| detect_ip_addresses(hint, values))
 }
 
-/// Applies the first of [`VALUE_RULES`] that enough values pass.
+/// Classifies a column by the format of its sampled `values`. Each of [`VALUE_RULES`] tests for one
+/// format, and the first that enough values pass decides. `hint` is the category that the column's
+/// name suggests. Returns `None` if no rule applies.
 fn detect_by_value_rules(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
     let distinct_count = values.iter().collect::<BTreeSet<_>>().len();
     for ValueRule { category, test, percent_min, reason } in VALUE_RULES {
@@ -127,9 +129,10 @@ fn detect_by_value_rules(hint: Option<DataCategory>, values: &[&str]) -> Option<
         // A few values can have some formats by chance. Such a format needs either enough distinct
         // values or a column name that agrees.
         let is_conclusive = match category {
-            // The dashes of a social security number are distinctive.
+            // The dashes of a social security number are distinctive. That rule shares its category
+            // with weaker ones, so it is recognized by its reason.
             _ if reason == SSN_REASON => true,
-            // There are only a few blood groups.
+            // This rule detects blood groups. Only a few exist, so fewer distinct values suffice.
             DataCategory::HealthRecord => distinct_count > 2 && values.len() >= CHECKSUM_VALUES_MIN,
             DataCategory::Diagnosis | DataCategory::BankAccount | DataCategory::NationalId => {
                 distinct_count >= WEAK_CHECK_VALUES_MIN

@@ -20,8 +20,12 @@ pub struct UnapprovedEffects {
     pub is_unbounded: bool,
 }
 
-/// Holds a deployment's statement if it has effects that were not approved, or if its effects are
-/// unknown. Otherwise returns the decision `allowed` unchanged.
+/// Checks a statement of a deployment (an approved schema migration) that policy has `allowed`.
+///
+/// The deployment's approval covers only the effects that were requested. `effects` has the
+/// statement's other effects, or is an error if the statement could not be analyzed. In both cases
+/// the result is a "hold": the statement waits for an approval of its own. Without such effects,
+/// `allowed` is returned unchanged.
 #[must_use]
 pub fn hold_unapproved_effects(
     terms: &DeploymentTerms,
@@ -50,6 +54,8 @@ pub fn hold_unapproved_effects(
         reason: reasons.join("; "),
         ..HoldTerms::default()
     };
+
+    // `strict` makes the audit record durable before the statement runs.
     Decision { verdict: Verdict::Hold(hold_terms), rules, strict: true, ..allowed }
 }
 

@@ -9,8 +9,11 @@ use writ_model::{StatementFacts, StatementKind};
 /// The most schemas in which policy is asked about DDL. Any error is on the side of the writer role.
 const SCHEMAS_MAX: usize = 32;
 
-/// Returns the facts of creating, altering and dropping a table in each schema that policy could
-/// treat differently. A principal who may do any of this without an approval needs the main login.
+/// Returns sample DDL statements, as the facts that policy evaluates: creating, altering and
+/// dropping a table in each schema that policy could treat differently.
+///
+/// The caller evaluates them to choose a principal's database login. One who may run any of them
+/// without an approval needs the main login, and not a restricted one.
 pub fn ddl_probes<'s>(
     policies: &[PolicyFile],
     schemas: impl Iterator<Item = &'s str>,

@@ -33,8 +33,11 @@ pub fn missing_feature_refusal(
     Some(refusal)
 }
 
-/// Returns the rules that would be skipped because Writ lacks a feature for `engine`, and a phrase
-/// for that feature. `used` lists the sensitive columns that the statement uses.
+/// Checks whether `decision` on a statement ignores a policy rule because Writ cannot do a dry run
+/// or estimate rows on this database `engine`.
+///
+/// Returns the affected rules and a phrase for the missing feature, or `None` if the decision does
+/// not depend on one. `used` lists the sensitive columns that the statement uses.
 fn find_missing_feature(
     engine: &EngineProperties,
     policy: &PolicyContext<'_>,
@@ -62,6 +65,8 @@ fn find_missing_feature(
     {
         return None;
     }
+
+    // Evaluate the policies again with made-up estimates, derived from the rules' thresholds.
     for rows in estimates_to_try(policies.row_estimate_thresholds()) {
         let estimated = RequestContext { rows_expected: Some(rows), ..context.clone() };
         let alternative = PolicyContext { context: &estimated, ..*policy }.evaluate(facts, used);

@@ -28,8 +28,12 @@ pub fn user_function_name(reason: &OpaqueReason) -> Option<(&str, &str)> {
     (is_plain_name && !is_built_in).then_some((schema, name))
 }
 
-/// Returns the decision to enforce. For a service in observe mode, a statement that `decision`
-/// holds is allowed instead, and is marked with a rule that says so.
+/// Returns the decision to enforce for a statement, given the policy's `decision`.
+///
+/// Observe mode lets a service be tried against the policies without breaking it. A statement that
+/// would be held for approval is allowed instead, and is marked with a rule that says so. So is one
+/// that is refused only because it calls a user-defined function, unless a rule on its tables
+/// refuses it too. A decision that protects masked data or guards stored code is never relaxed.
 #[must_use]
 pub fn apply_observe_mode(
     policy: &PolicyContext<'_>,
@@ -42,7 +46,9 @@ pub fn apply_observe_mode(
         return decision;
     }
 
-    // Observe mode never relaxes a decision that protects masked data or guards stored code.
+    // Observe mode never relaxes a decision that protects masked data or guards stored code. An
+    // "opaque" statement has parts that cannot be analyzed, so it may read any column. A write to a
+    // masked, indexed column can reveal how the real values are ordered.
     let is_opaque = !facts.opaque.is_empty();
     let may_reveal_masked_data =
         (is_opaque && masks.masks_non_system_column()) || facts.rows.probes_index_order;
@@ -66,7 +72,8 @@ pub fn apply_observe_mode(
         return decision;
     }
 
-    // Evaluation stopped at the function, so the rules about the statement's tables must still run.
+    // Evaluation stopped at the opaque call, so the rules about the statement's tables have not
+    // run. Evaluate them without the call. Their refusal stands.
     let facts_without_calls = StatementFacts { opaque: [].into(), ..facts.clone() };
     let table_decision = policy.evaluate(&facts_without_calls, &sensitive.used_by_statement(facts));
     if matches!(table_decision.verdict, Verdict::Deny(_)) {

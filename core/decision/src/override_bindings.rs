@@ -28,7 +28,11 @@ impl OverrideBindings {
         self.0.iter()
     }
 
-    /// Returns `entries` with each override moved to the name that its column has in `catalog`.
+    /// Returns the classifications `entries`, adjusted for columns that were renamed in `catalog`.
+    ///
+    /// An override is a manual classification, stored under a column's name. `self` binds each
+    /// override to the actual column that had the name, so that it can follow a rename. This also
+    /// updates those bindings.
     ///
     /// A recreated table counts as the same table. A column that was dropped and added again counts
     /// as a new column. A "harmless" override does not apply to it until an override has first
@@ -46,6 +50,7 @@ impl OverrideBindings {
                 continue;
             }
 
+            // After a rename, an override can apply under no name, one name or two names.
             let (binding, names) = self.locate_override(entry, catalog);
             if let Some(binding) = binding {
                 bindings.insert(entry.column.clone(), binding);
@@ -59,7 +64,11 @@ impl OverrideBindings {
         classifications
     }
 
-    /// Returns the column to which an override is now bound, and the names under which it applies.
+    /// Finds where a manual classification (an "override") applies after schema changes.
+    ///
+    /// The override `entry` names a column, and either tags it as sensitive or marks it as
+    /// harmless. `self` remembers the actual column that had this name, the "bound" column. Returns
+    /// the column to remember from now on, and the names under which the override applies.
     fn locate_override(
         &self,
         entry: &ColumnClassification,
@@ -68,7 +77,8 @@ impl OverrideBindings {
         let name = entry.column.clone();
         let is_harmless = entry.tag.is_none();
 
-        // The override was made for the bound column, but another may have taken over its name.
+        // Only a name that now belongs to a different column needs care. In all other cases the
+        // override stays under its name.
         let bound_column = self.0.get(&name).copied();
         let name_holder = resolve_source_column(catalog, &name);
         let (bound, holder) = match (bound_column, name_holder) {
@@ -84,6 +94,7 @@ impl OverrideBindings {
             Some(new_name) => (Some(bound), vec![name, new_name]),
             // The bound column was dropped. A new one in the same table is not harmless.
             None if is_same_table && is_harmless => (Some(bound), Vec::new()),
+            // Otherwise the table was recreated, or the override is a tag, which is safe to keep.
             None => (Some(holder), vec![name]),
         }
     }

@@ -75,10 +75,11 @@ fn sensitive_columns_in(
 }
 
 impl ClassifiedCatalog<'_> {
-    /// Returns true if a session could still read `column` without the mask for `tag`. That happens
-    /// if its name refers, or recently referred, to another relation or column.
+    /// Returns true if a session could still read `column` without the mask for `tag`.
     ///
-    /// `column` has the column's name and number, and `oid` identifies its relation.
+    /// Masks are chosen by name. If the name of the column's relation refers, or recently referred,
+    /// to another relation, a session may apply that relation's masks instead. `column` has the
+    /// column's name and number, and `oid` identifies its relation.
     #[must_use]
     pub fn is_exposed_by_name_reuse(
         &self,
@@ -89,15 +90,18 @@ impl ClassifiedCatalog<'_> {
     ) -> bool {
         let (name, number) = column;
 
-        // A session that resolves the name to `holder` applies the masks of that relation.
+        // Tests whether the masks of `holder`, a relation with the name, would miss the column.
+        // `sensitive` lists the columns of `holder` that are masked.
         let exposes_column = |holder: &Relation, sensitive: &[ColumnSensitivity]| {
             let is_same_relation = holder.oid == oid;
             let Some(namesake) = holder.column(&name.column) else {
-                // A relation with masked columns is read through an explicit column list, which
-                // omits this column.
+                // `holder` has no column of this name. If it has masked columns, queries are
+                // rewritten to list its columns, which leaves this one out. Otherwise they are not
+                // rewritten, and can return it.
                 return !is_same_relation && sensitive.is_empty();
             };
 
+            // A different column of the same name protects this one only if it has the same tag.
             let is_same_column = is_same_relation && namesake.number == number;
             let has_tag = sensitive.iter().any(|entry| entry.column == *name && entry.tag == *tag);
             !is_same_column && !has_tag

@@ -73,9 +73,11 @@ impl KnownColumns {
         merged
     }
 
-    /// Records the classification of one column, replacing the tags that it had.
+    /// Records the classification of one column, replacing the tags that it had. A classification
+    /// comes from a scan or from a manual override, and has no tag if the column is harmless.
     fn add_classification(&mut self, entry: &ColumnClassification) {
-        // A trust marker says nothing about sensitivity, so detection still applies to its column.
+        // A trust tag tells who writes the column's text, and not whether it is sensitive. It is
+        // stored separately, so that it does not replace the detected tags.
         if let Some(tag) = &entry.tag
             && untrusted_text::is_text_trust_tag(tag)
         {
@@ -91,13 +93,14 @@ impl KnownColumns {
             }
         }
 
+        // Remember uncertain classifications, because such columns need further checks.
         if is_conclusive(entry) {
             self.low_confidence.remove(&entry.column);
         } else {
             self.low_confidence.insert(entry.column.clone());
         }
 
-        // The column's main tag goes last.
+        // Audit records use a column's last tag, so the main tag goes last.
         let tags = entry.other_tags.iter().chain(&entry.tag).cloned().collect();
         let ColumnRef { schema, relation, column } = &entry.column;
         let relations = self.tags.entry(schema.clone()).or_default();
@@ -180,8 +183,11 @@ impl KnownColumns {
         carried
     }
 
-    /// Replaces the classifications under the names of `relation` with those that `previous` has
-    /// for `old`. `old` is the same relation before a change of names, or `None` if it is new.
+    /// Makes the sensitivity tags of `relation` follow a rename of the relation or of its columns.
+    ///
+    /// Tags are stored by name. This replaces those under the current names with the ones that
+    /// `previous` has under the former names. `old` is the same relation before the rename, or
+    /// `None` if it is new.
     fn copy_classifications(
         &mut self,
         previous: &Self,
@@ -191,11 +197,14 @@ impl KnownColumns {
         let mut columns = BTreeMap::new();
         for column in &relation.columns {
             let new_name = column_ref(relation, &column.name);
+            // `inherited` has the column's former name and tags, if it was classified. The marks
+            // for "harmless" and "low confidence" move with it.
             let inherited = old.and_then(|old| previous.name_and_tags(old, column));
             let old_name = inherited.as_ref().map(|(name, _)| name);
             self.carry_over_markers(previous, old_name, &new_name);
 
-            // An override that tags the new name applies unless the column inherits other tags.
+            // Inherited tags win. Without any, a manual override on the new name applies. A column
+            // with neither gets no entry, unless it was classified before and had no tags.
             let override_tags = previous.override_tags(&new_name);
             let tags = match inherited {
                 Some((_, old_tags)) if !old_tags.is_empty() => old_tags,
@@ -317,8 +326,10 @@ pub fn add_sensitive_user_columns(
     add_derived_columns(catalog, known, derived, found)
 }
 
-/// Returns `sensitive` together with the columns that are derived from it. A derived column gets
-/// the tags of its sources, unless an override marks it as harmless.
+/// Returns the `sensitive` columns together with the columns that are computed from them.
+///
+/// Each entry of `derived` says that its `column` takes data `from` another. Such a column gets the
+/// sensitivity tags of its sources, unless `known` has a manual override that marks it as harmless.
 pub(crate) fn add_derived_columns(
     catalog: &Catalog,
     known: &KnownColumns,
@@ -434,8 +445,11 @@ fn is_temporary(relation: &Relation) -> bool {
     relation.schema.starts_with("pg_temp") || relation.schema.starts_with("pg_toast")
 }
 
-/// Appends an entry to `sensitive` for each tag of each column of `relation`. `column_tags` has the
-/// tags of its classified columns, and is `None` if the relation has not been classified yet.
+/// Appends an entry to `sensitive` for each sensitivity tag of each column of `relation`.
+///
+/// `column_tags` has the tags of the classified columns, and is `None` if the relation has not been
+/// classified yet. A column that may be sensitive but is not classified gets the tag
+/// `unclassified`, so that it is masked in the meantime.
 fn collect_sensitive_columns(
     relation: &Relation,
     column_tags: Option<&BTreeMap<String, Vec<Tag>>>,

@@ -108,8 +108,11 @@ impl CheckpointRange {
         self.last.content.tree_size
     }
 
-    /// Compares a pack's records with the checkpoints, and returns every mismatch. `roots` has the
-    /// computed Merkle roots by tree size, and `streams` the record counts by source.
+    /// Verifies the audit records of an evidence export (a "pack"), and returns every mismatch.
+    ///
+    /// A checkpoint is a signed statement of the size and Merkle root of the audit log. `self` has
+    /// the checkpoints before and after the exported `period`. `roots` has the roots computed from
+    /// the records, by tree size, and `streams` has the record counts by source.
     pub(crate) fn integrity_errors(
         &self,
         roots: &BTreeMap<u64, MerkleHash>,
@@ -120,10 +123,14 @@ impl CheckpointRange {
         let mut errors = Vec::new();
 
         // The pack must end with the last record that the last checkpoint signs.
-        let signed = self.end_index();
-        if record_count != signed {
+        let signed_count = self.end_index();
+        if record_count != signed_count {
             let checkpoint = self.last.content.number;
-            errors.push(IntegrityError::Size { checkpoint, signed, found: record_count });
+            errors.push(IntegrityError::Size {
+                checkpoint,
+                signed: signed_count,
+                found: record_count,
+            });
         }
         errors.extend(self.check_range_covers_period(period));
 

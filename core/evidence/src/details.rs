@@ -63,8 +63,12 @@ impl DetailCollector<'_> {
         }
     }
 
-    /// Records the time, user and object of the reported items, if `population` names a table of
-    /// database activity. Each row is offered under the label that the tests give its item.
+    /// Finds the time, user and object of each item that a compliance test has reported, if the
+    /// test reads a table of database activity. `population` names that table.
+    ///
+    /// An item is only a label, such as a statement's id. Each row is therefore passed to
+    /// `add_detail` under the label that the tests would give it, and is ignored there unless that
+    /// label was reported.
     fn add_activity_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
             "statements" => {
@@ -116,8 +120,12 @@ impl DetailCollector<'_> {
         }
     }
 
-    /// Records the time, user and object of the reported items, if `population` names a table of
-    /// approvals or changes. Each row is offered under the label that the tests give its item.
+    /// Finds the time, user and object of each item that a compliance test has reported, if the
+    /// test reads a table of approvals or changes. `population` names that table.
+    ///
+    /// An item is only a label, such as a request's id. Each row is therefore passed to
+    /// `add_detail` under the label that the tests would give it, and is ignored there unless that
+    /// label was reported.
     fn add_approval_and_change_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
             "approvals" => {
@@ -177,8 +185,13 @@ impl DetailCollector<'_> {
         }
     }
 
-    /// Records the time, user and object of the reported items, if `population` names a table of
-    /// alerts, detection runs, reviews or deployments. Each row is offered under its item's label.
+    /// Finds the time, user and object of each item that a compliance test has reported, if the
+    /// test reads a table of alerts, detection runs, reviews or deployments. `population` names
+    /// that table.
+    ///
+    /// An item is only a label, such as an alert's number. Each row is therefore passed to
+    /// `add_detail` under the label that the tests would give it, and is ignored there unless that
+    /// label was reported.
     fn add_oversight_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
             "alerts" => {
@@ -221,8 +234,12 @@ impl DetailCollector<'_> {
         }
     }
 
-    /// Records the time, user and object of the reported items, if `check` reads a table of
-    /// accounts, streams or servers. An item that is a state is dated at the end of the period.
+    /// Finds the time, user and object of each item that the compliance test `check` has reported,
+    /// if the table that it reads (its population) is one of accounts, streams or servers.
+    ///
+    /// An item is only a label. Each row is passed to `add_detail` under its label, and is ignored
+    /// there unless that label was reported. A row that describes a state, and not an event, is
+    /// dated at the end of the period.
     fn add_account_and_system_details(
         &mut self,
         tables: &PopulationTables,

@@ -73,7 +73,11 @@ pub struct TestResult {
 }
 
 impl TestResult {
-    /// Runs the test `check`. `is_conclusive` is false if the evidence is too weak for it to pass.
+    /// Runs the compliance test `check` on `tables`, and returns its result.
+    ///
+    /// A test examines a number of `cases`, and reports the `items` that are exceptions.
+    /// `responses` are management's comments on such items. `is_conclusive` is false if the
+    /// evidence is too weak for the test to pass.
     fn new(
         check: &TestDefinition,
         tables: &PopulationTables,
@@ -209,7 +213,9 @@ struct ResultsFile<'e> {
 }
 
 impl Evidence {
-    /// Checks the folded records against the checkpoints, and runs the tests on their tables.
+    /// Builds the evidence for an audit period. `folded` has the tables and Merkle roots that were
+    /// computed from the audit records. This checks them against the signed `checkpoints`, and runs
+    /// the compliance tests on the tables.
     pub(crate) fn new(
         options: ExportOptions,
         checkpoints: CheckpointRange,
@@ -233,7 +239,9 @@ impl Evidence {
         let integrity_errors =
             checkpoints.integrity_errors(&roots, size, &streams, &options.settings);
 
-        // Connections are reconciled if every database was counted, and exactly so on every day.
+        // Connections that bypass Writ are found by comparing each database's own count of
+        // connections (its "census") with Writ's count. That is reliable only if every database has
+        // a counter that was read, and the counts are exact on every day.
         let is_exact =
             |day: &ServerDay| checks::has_comparable_session_counts(day) && day.uncertain == 0;
         let is_reconciled = uncounted_databases.is_empty()
@@ -243,6 +251,7 @@ impl Evidence {
         let mut results = Vec::new();
         let mut skipped_tests = Vec::new();
         for check in CHECKS.iter() {
+            // The tests about people who have left need a list of them, which is optional.
             let lacks_termination_list =
                 options.leavers.is_none() && LEAVER_TESTS.contains(&check.id);
             if lacks_termination_list {

@@ -254,7 +254,12 @@ impl<'p> PackWriter<'p> {
         lines.try_for_each(|line| self.write_and_fold_line(line))
     }
 
-    /// Adds the next record, without the content that must not be exported.
+    /// Adds the next audit record to the evidence pack, without the content that must not be
+    /// exported.
+    ///
+    /// A verifier needs each record's leaf hash to rebuild the log's Merkle tree. If the exported
+    /// bytes still have that hash, they are written as a `Whole` line. Otherwise they are written
+    /// as a `Partial` line, which states the hash.
     pub fn push(&mut self, stored: StoredRecord) -> Result<(), PackError> {
         let StoredRecord { index, leaf, bytes } = stored;
         let Some(bytes) = bytes else {
@@ -263,12 +268,11 @@ impl<'p> PackWriter<'p> {
             return Ok(());
         };
 
-        // A `Whole` line has a record that matches its leaf hash. A `Partial` line has one that
-        // does not, so the line must state the hash.
         let record = Record::decode(&bytes).map_err(|error| PackError::Record(index, error))?;
         let line = match redaction::redact_record(&record, self.options.with_text) {
             Some(redacted) => match detachable::strip_detachable_section(&bytes) {
-                // The record is verifiable without its text.
+                // The leaf hash does not cover a detachable section, which holds the text. The
+                // record is therefore still verifiable without that section.
                 Some(stripped) if leaf_hash(stripped) == leaf => {
                     RecordLine::Whole { index, record: stripped.to_vec() }
                 }
@@ -277,8 +281,9 @@ impl<'p> PackWriter<'p> {
                     RecordLine::Partial { index, leaf, record: redacted_bytes }
                 }
             },
+            // Nothing must be removed, and the stored bytes are the original ones.
             None if leaf_hash(&bytes) == leaf => RecordLine::Whole { index, record: bytes },
-            // The lake has already redacted this record.
+            // The audit store has already redacted this record, so its hash differs.
             None => RecordLine::Partial { index, leaf, record: bytes },
         };
 

@@ -72,9 +72,8 @@ pub(crate) fn classify_redacted_record(left: &Record, with_text: bool) -> Option
     redact_record(left, with_text).is_none().then_some(kind)
 }
 
-/// Returns the redacted record, or `None` if nothing needs to be removed.
-///
-/// SQL text and values are kept only if `with_text` is true.
+/// Returns a copy of an audit record without the content that must not be exported, or `None` if
+/// the record has no such content. SQL text and values are kept only if `with_text` is true.
 pub(crate) fn redact_record(record: &Record, with_text: bool) -> Option<Record> {
     let mut redacted = record.clone();
     match &mut redacted.body {
@@ -84,7 +83,8 @@ pub(crate) fn redact_record(record: &Record, with_text: bool) -> Option<Record> 
                 strip_payload_fields(event, SQL_TEXT_FIELDS);
             }
         }
-        // These records have their text in the detachable section.
+        // These records keep their text in a detachable section, which can be removed without
+        // changing the record's hash.
         RecordBody::Intent(_) | RecordBody::Question(_) => {
             if !with_text {
                 redacted = record.without_detachable();

@@ -119,6 +119,7 @@ pub fn draw_sample(
     seed: &str,
     size: usize,
 ) -> Result<Sample, SampleError> {
+    // Index the population by the position of each statement's record in the audit log.
     let mut statements = BTreeMap::new();
     for statement in &evidence.tables.statements {
         if population.contains(statement) {
@@ -136,14 +137,15 @@ pub fn draw_sample(
     let proofs: BTreeMap<u64, _> =
         tree.into_proofs().into_iter().map(|proof| (proof.index, proof)).collect();
 
-    // Each proof must lead to the root that the last checkpoint signs.
+    // The auditor gets one working paper for each drawn statement. The statement is proven if its
+    // Merkle proof leads to the root that the last checkpoint signs.
     let root = evidence.checkpoints.last.content.root;
-    let mut papers = Vec::new();
+    let mut working_papers = Vec::new();
     for index in drawn_indexes {
         let Some(&statement) = statements.get(&index) else { continue };
         let Some(proof) = proofs.get(&index) else { continue };
         let is_proven = verify_inclusion(proof.leaf, index, tree_size, &proof.path, root).is_ok();
-        papers.push(WorkingPaper {
+        working_papers.push(WorkingPaper {
             statement: statement.clone(),
             approved: check_statement_approval(evidence, statement),
             leaf: proof.leaf.to_string(),
@@ -152,7 +154,7 @@ pub fn draw_sample(
         });
     }
 
-    Ok(Sample { seed: seed.to_owned(), population: statements.len(), papers })
+    Ok(Sample { seed: seed.to_owned(), population: statements.len(), papers: working_papers })
 }
 
 /// Returns the leaf hash of each statement's record. Both maps are keyed by lake index.

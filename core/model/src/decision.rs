@@ -78,12 +78,14 @@ impl HoldTerms {
         ApprovalStep::with_final_step(&self.earlier_steps, &self.approvers, self.quorum)
     }
 
-    /// Adds the terms of another rule, so that an approval satisfies both.
+    /// Adds the approval terms of another rule to these, so that one approval satisfies both rules.
     ///
-    /// A step that has groups in common with an existing one narrows that step to those groups. Any
-    /// other step is added at the end.
+    /// An approval is a sequence of steps, each of which needs a quorum of votes from some groups.
+    /// A step of `other` that has groups in common with an existing one narrows that step to those
+    /// groups. Any other step is added at the end.
     pub fn merge(&mut self, other: &Self) {
-        // Every rule that asks for votes must allow Slack. A quorum of 0 asks for none.
+        // Voting in Slack is allowed only if every rule that asks for votes allows it. A rule with
+        // a quorum of 0 asks for none, so its setting does not count.
         if self.quorum == 0 {
             self.approve_in_slack = other.approve_in_slack;
         } else if other.quorum > 0 {
@@ -97,7 +99,7 @@ impl HoldTerms {
             }
         }
 
-        // The last step is stored separately from the earlier ones.
+        // `approvers` and `quorum` describe the last step, and `earlier_steps` has the others.
         let mut steps = self.merged_steps(other);
         if let Some(last_step) = steps.pop() {
             self.earlier_steps = steps;

@@ -316,8 +316,11 @@ impl ImplicitCodeIndex {
 
 /// Lookups of implicit code, for SQL analysis.
 impl crate::Catalog {
-    /// Returns true if a trigger or an event trigger may change the search path, also through the functions that it
-    /// names. The edge notices every other call of such a function.
+    /// Returns true if a trigger or an event trigger may change the search path, directly or
+    /// through the functions that it names.
+    ///
+    /// Triggers need this test because they run without being named in a statement. The edge proxy
+    /// notices every other call of such a function.
     pub(crate) fn may_trigger_set_search_path(&self) -> bool {
         // The hooks of event triggers belong to no relation, and are stored under this OID.
         const NO_RELATION: u32 = 0;
@@ -328,6 +331,8 @@ impl crate::Catalog {
             self.implicit_code().functions.iter().collect();
         let mut setters = extract_by_body(&mut other_functions, may_set_search_path);
 
+        // Each round checks the setters that the previous round found. `extract_by_body` removes
+        // them from `other_functions`, so no function is checked twice and the loop ends.
         while !setters.is_empty() {
             let mut setter_names = Vec::new();
             for setter in &setters {

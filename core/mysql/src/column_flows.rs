@@ -41,8 +41,9 @@ impl StatementAnalyzer<'_> {
     pub(crate) fn trace_columns(&self) -> Option<ColumnFlows> {
         let tokens = self.tokens;
 
-        // Tracing is reliable only if the statement is fully understood, and has no view, variable,
-        // subquery or other route for values. The first token is its own verb, and is skipped.
+        // Tracing is reliable only if the analysis understood the whole statement (nothing is
+        // opaque), and no value can pass through a view, a variable or a subquery. The search for
+        // `UNTRACED_WORDS` starts at the second token, to skip the statement's own verb.
         let is_simple = self.indirect.is_empty()
             && self.facts.opaque.is_empty()
             && !self.session.uses_variables

@@ -87,8 +87,11 @@ fn starts_table_reference(tokens: &Tokens, at: usize) -> bool {
     }
 }
 
-/// Returns the positions after a comma or a parenthesis at which a list of tables may go on. Only reserved words that
-/// cannot be part of such a list end it.
+/// Returns the token positions that follow a `,` or a `(` in a list of tables, such as those of `b`
+/// and `c` in `FROM a, b JOIN (c)`.
+///
+/// The caller uses them to catch tables that the main pass has missed. A missed table could leak
+/// data, so a list ends only at a reserved word that cannot be part of it.
 fn positions_in_table_lists(tokens: &Tokens) -> BTreeSet<usize> {
     const WORDS_BEFORE_TABLE: [&str; 5] = ["from", "join", "straight_join", "update", "ignore"];
     let mut positions = BTreeSet::new();
@@ -120,7 +123,8 @@ fn positions_in_table_lists(tokens: &Tokens) -> BTreeSet<usize> {
             _ => {}
         }
 
-        // A name before `=` is a column, as in `UPDATE t SET a = 1, b = 2`.
+        // Record the position after a `,` or a `(`, unless the name there is followed by `=`. That
+        // name is a column, as `b` is in `UPDATE t SET a = 1, b = 2`.
         let next = at + 1;
         let is_next_assigned = tokens.is_symbol(next + 1, b'=');
         let starts_item = matches!(tokens.kind(at), TokenKind::Symbol(b',' | b'('));
@@ -131,14 +135,18 @@ fn positions_in_table_lists(tokens: &Tokens) -> BTreeSet<usize> {
     positions
 }
 
-/// Records the calls in the generated columns, defaults, checks and index expressions in `range`, as harmless or as
-/// untrusted. The server accepts no stored function there.
+/// Records in `facts` the functions that a table definition calls in its generated columns,
+/// defaults, checks and index expressions. `range` has the tokens of the definition.
+///
+/// The server accepts no stored function there, so each call is to a built-in one. One that is not
+/// known to be harmless makes the statement opaque, which means that its effects are unknown.
 pub(crate) fn collect_calls_in_definition(
     tokens: &Tokens,
     range: Range<usize>,
     facts: &mut StatementFacts,
 ) {
-    // Outside an expression, a name before a parenthesis is not a call, as in `VARCHAR(10)`.
+    // A name before a parenthesis is a call only inside an expression, and not in a type such as
+    // `VARCHAR(10)`. This is the position at which the current expression ends.
     let mut expression_end = 0;
 
     for at in range {
@@ -166,7 +174,7 @@ pub(crate) fn collect_calls_in_definition(
             continue;
         }
 
-        // Any other name is untrusted, unless it is a keyword such as IN.
+        // A keyword such as IN can also precede a parenthesis, but is not a function.
         let function = format!("{MYSQL_BUILT_IN_SCHEMA}.{name}");
         if is_harmless_function(name) {
             facts.functions.insert(function);
@@ -366,8 +374,10 @@ impl<'a> StatementAnalyzer<'a> {
         if is_column || is_function_or_qualifier { None } else { Some(name) }
     }
 
-    /// Adds what a view reads and calls. Does nothing for a plain table. `seen` has the views that
-    /// were already added.
+    /// Analyzes the definition of `view`, and adds what it reads and calls to the current
+    /// statement. Does nothing for a plain table.
+    ///
+    /// Views can be nested, so `seen` has the OIDs of those that were already added.
     pub(crate) fn read_view(&mut self, view: &'a MysqlTable, seen: &mut BTreeSet<u32>) {
         const VIEWS_MAX: usize = 64;
         let Some(definition) = view.definition.as_ref() else { return };
@@ -376,7 +386,9 @@ impl<'a> StatementAnalyzer<'a> {
             return;
         }
 
-        // The definition is empty if the edge's account may not see it.
+        // The definition is empty if the proxy's account may not see it. If it is empty or
+        // unreadable, or the statement has too many views, the view could read anything. The
+        // statement is then marked as opaque, which means not understood.
         let view_name = format!("{}.{}", view.schema, view.name);
         let is_latin1 = false;
         let tokens = match tokenize(definition.as_bytes(), self.catalog.version, is_latin1) {
@@ -397,10 +409,14 @@ impl<'a> StatementAnalyzer<'a> {
         self.merge_view_analysis(&view_name, view_analyzer);
     }
 
-    /// Adds the results of analyzing the definition of a view to those of this statement.
+    /// Adds the analysis of a view's definition to that of the statement that uses the view.
+    ///
+    /// Masking hides values by replacing table references in the statement's own SQL. It cannot
+    /// replace those inside a view, so they are recorded in a form that masking checks instead.
     fn merge_view_analysis(&mut self, view_name: &str, view: StatementAnalyzer<'_>) {
-        // Only the first source of server data or of counters is kept. Masking cannot replace a
-        // table of statistics inside a view, so such a view is itself a source of server data.
+        // `server_data` names the first source that can show column values or other sessions' SQL.
+        // Masking normally replaces the statistics and activity tables. It cannot do so here, so a
+        // view that reads one is itself such a source.
         let has_statistics = view.system_tables.iter().any(|(_, table)| {
             matches!(table.as_str(), "column_statistics" | "partitions") || is_activity_table(table)
         });
@@ -410,6 +426,8 @@ impl<'a> StatementAnalyzer<'a> {
         if self.server_data.is_none() && has_statistics {
             self.server_data = Some(view_name.to_owned());
         }
+
+        // Likewise, only the first source of the server's counters is kept.
         if self.server_counters.is_none() {
             self.server_counters = view.server_counters;
         }
@@ -417,7 +435,7 @@ impl<'a> StatementAnalyzer<'a> {
         self.facts.opaque.extend(view.facts.opaque);
         self.facts.functions.extend(view.facts.functions);
 
-        // The view's reads are indirect, because masking cannot replace its tables either.
+        // Policy sees the view's reads in `facts`, and masking checks them in `indirect`.
         for read in view.facts.reads {
             if let Some(table) = self.catalog.table(&read.schema, &read.name) {
                 let columns = read.columns.clone();
@@ -443,7 +461,11 @@ impl<'a> StatementAnalyzer<'a> {
         }
     }
 
-    /// Looks up each table reference of the scan in the catalog, and records what it refers to.
+    /// Looks up each table name that the scan of the tokens found. Adds user tables to
+    /// `self.tables`, and the server's own tables to `self.system_tables`.
+    ///
+    /// Whatever cannot be resolved with certainty is added to `facts.opaque`, which lists the
+    /// reasons why the statement is not fully understood.
     fn resolve_references(&mut self) {
         const REFERENCES_MAX: usize = 1_000;
         if self.scan.tables.len() + self.scan.ctes.len() > REFERENCES_MAX {
@@ -472,7 +494,8 @@ impl<'a> StatementAnalyzer<'a> {
                 }),
                 ResolvedName::System(schema, name) => {
                     if schema == "information_schema" && is_activity_table(&name) {
-                        // The masker replaces this reference, or refuses it.
+                        // This table shows other sessions. Masking later replaces or refuses the
+                        // reference, so only the read is recorded here.
                         add_system_read(&mut self.facts, schema, &name);
                     } else {
                         self.read_system_table(schema, &name);
@@ -481,6 +504,7 @@ impl<'a> StatementAnalyzer<'a> {
                 }
                 // A temporary table holds values that earlier statements have read.
                 ResolvedName::Temporary => self.session.reads_earlier_values = true,
+                // The name of a CTE is not in the catalog, but is not an unknown table either.
                 ResolvedName::Unknown => {
                     let ignores_case = self.catalog.ignores_name_case;
                     if !self.scan.refers_to_cte(&reference, ignores_case) {

@@ -57,15 +57,17 @@ impl ConditionReader<'_> {
     }
 
     /// Splits a condition at `OR` into its alternatives, and each of those at `AND` into its terms.
+    /// For `a AND b OR c`, the result has the token ranges of `[[a, b], [c]]`.
     ///
-    /// Returns `None` if the precedence of an operator makes that uncertain.
+    /// Returns `None` if the precedence of an operator makes the split uncertain.
     fn split(&self, range: Range<usize>) -> Option<Vec<Vec<Range<usize>>>> {
         let tokens = self.tokens;
         let mut alternatives = Vec::new();
         let mut terms = Vec::new();
         let mut term_start = range.start;
         let mut is_in_between = false;
-        // This is set at an expression whose end is not known. Nothing after that is split.
+        // After the start of an expression whose end is not known, an AND or an OR may belong to
+        // that expression. The rest of the condition then stays in the current term.
         let mut is_end_unknown = false;
 
         for at in tokens.top_level(range.clone()) {
@@ -78,6 +80,7 @@ impl ConditionReader<'_> {
                 "case" => is_end_unknown = true,
                 // The operand of INTERVAL can be any expression, so its end is not known either.
                 "interval" if !self.is_plain_interval(at) => is_end_unknown = true,
+                // This OR may be outside that expression, and would then start an alternative.
                 "or" if is_end_unknown => return None,
                 _ if is_end_unknown => {}
 
@@ -143,8 +146,11 @@ impl ConditionReader<'_> {
         }
     }
 
-    /// Records in `value_counts` how many values each column can have, for the terms
-    /// `column = value` and `column IN (values)`. Returns `None` if the condition has another form.
+    /// Finds the columns that the condition in `range` limits to a fixed list of values, and
+    /// records the number of those values in `value_counts`. For `a = 1 AND b IN (2, 3)`, it
+    /// records 1 for `a` and 2 for `b`.
+    ///
+    /// `None` only means that the condition has another form, and so fixes no column.
     fn collect_fixed_columns<'s>(
         &'s self,
         range: Range<usize>,
@@ -154,7 +160,7 @@ impl ConditionReader<'_> {
         let condition = self.without_parentheses(range);
         let alternatives = self.split(condition.clone())?;
 
-        // With OR, no column is fixed.
+        // With OR, a row can match through another alternative, so no column is fixed.
         let [terms] = alternatives.as_slice() else { return None };
 
         // With AND, each term can fix a column. A term of another form is ignored.
@@ -165,20 +171,22 @@ impl ConditionReader<'_> {
             return Some(());
         }
 
-        let (column, operator) = self.column_at(condition.start)?;
-        let operand = operator + 1..condition.end;
+        // A single term must be `column = value` or `column IN (values)`.
+        let (column, operator_at) = self.column_at(condition.start)?;
+        let operand = operator_at + 1..condition.end;
         let is_in_list =
-            tokens.keyword(operator) == "in" && tokens.skip_group(operand.start) == operand.end;
+            tokens.keyword(operator_at) == "in" && tokens.skip_group(operand.start) == operand.end;
         let values = if is_in_list {
             let inside_parentheses = operand.start + 1..operand.end - 1;
             tokens.split_at_commas(inside_parentheses)
-        } else if tokens.is_symbol(operator, b'=') {
+        } else if tokens.is_symbol(operator_at, b'=') {
             vec![operand]
         } else {
             return None;
         };
 
-        // Each value must be one token, of a type that can match only one value of the column.
+        // Each value must be one token, of a type that matches only one value of the column. For
+        // example, `name = 0` converts the text to a number, and matches nearly every row.
         let is_fixed = values
             .iter()
             .all(|value| value.len() == 1 && self.is_single_value(column, value.start));

@@ -106,7 +106,11 @@ impl<'a> AccountGrants<'a> {
         AccountProblem { account: self.account.to_owned(), object: object.to_owned(), description }
     }
 
-    /// Returns the privileges that a limited account must not have. The edge does not use an account that has any.
+    /// Compares an account's grants with the privileges that its `kind` allows, and returns a
+    /// problem for each grant that goes beyond them.
+    ///
+    /// The account is meant to use rows only, so the edge proxy does not use one that has any
+    /// problem.
     #[must_use]
     pub fn excess_privileges(&self, kind: LoginKind) -> Vec<AccountProblem> {
         let allowed = allowed_privileges(kind);
@@ -120,12 +124,13 @@ impl<'a> AccountGrants<'a> {
                 continue;
             };
 
-            // The allowed privileges are allowed only on a user's databases, not on the server.
+            // The `allowed` privileges apply only to user databases. On the server's own objects,
+            // every privilege is excess.
             let is_on_server = is_server_object(object);
             let mut excess: Vec<&str> = Vec::new();
             for &privilege in &grant.privileges {
-                // An owner may grant PROCESS so that DBAs see all sessions. The edge removes the
-                // literals from their SQL.
+                // The writer account may have PROCESS, so that DBAs can list all sessions. The edge
+                // removes the literals from the SQL in that list.
                 if privilege == "PROCESS" && kind == LoginKind::Writer {
                     continue;
                 }

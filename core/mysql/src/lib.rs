@@ -190,8 +190,9 @@ impl StatementAnalysis {
 /// server. Refusing it would put a refusal into the audit log for each start of the program.
 const DOLLAR_QUOTE_PROBE: &[u8] = b"select $$";
 
-/// Analyzes one statement, and applies `masks` to it. The analysis never fails: whatever it cannot determine is listed
-/// in `facts.opaque`.
+/// Analyzes one statement, and rewrites it so that the columns in `masks` return masked values.
+///
+/// The analysis never fails: whatever it cannot determine is listed in `facts.opaque`.
 #[must_use]
 pub fn analyze(
     text: &[u8],
@@ -208,7 +209,8 @@ pub fn analyze(
         Err(reason) => return unreadable_statement(text, reason, masks),
     };
 
-    // If the statement asks to wait too long for a lock, shorten the wait and analyze that SQL.
+    // If the statement asks to wait too long for a lock, shorten the wait and analyze that SQL. The
+    // cap is removed for that call, so that it does not recurse again.
     if let Some(seconds_max) = names.lock_wait_max
         && let Some(capped_text) = cap_lock_waits(&tokens, seconds_max)
     {

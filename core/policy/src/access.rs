@@ -60,8 +60,10 @@ pub(crate) fn parse_max_duration(policy: &Policy) -> Result<DurationMs, String> 
 }
 
 impl Policies {
-    /// Decides whether `user` may request `access`, and returns the rule that permits it with its
-    /// terms. `amr` has the authentication methods of the user's login.
+    /// Decides whether `user` may request `access`, which is temporary membership in a group.
+    /// Returns the rule that permits the request, and the terms on which it must be approved.
+    ///
+    /// `amr` has the authentication methods of the user's login.
     pub fn decide_access_request(
         &self,
         user: &Principal,
@@ -85,6 +87,7 @@ impl Policies {
         // If several rules permit the duration, the one with the shortest `@max_duration` applies.
         let shortest_rule = rules.into_iter().min_by_key(|rule| rule.duration_max);
         let rule = shortest_rule.ok_or_else(no_approvers_denial)?;
+        // A rule's `hold` names the approvers. Without it, nobody could approve the request.
         let hold = rule.hold.as_ref().ok_or_else(no_approvers_denial)?;
         Ok((rule.id.clone(), hold.terms.clone()))
     }
@@ -161,8 +164,10 @@ impl Policies {
         offers
     }
 
-    /// Decides whether a principal may request a deployment. Returns the rules that permit it, and
-    /// terms that satisfy all of them. `amr` has the authentication methods of its login.
+    /// Decides whether a principal may request a deployment that lasts `duration`. Returns the
+    /// rules that permit it, and approval terms that satisfy all of them.
+    ///
+    /// `amr` has the authentication methods of the principal's login.
     pub fn decide_deployment(
         &self,
         subject: &PolicySubject<'_>,
@@ -180,8 +185,8 @@ impl Policies {
         // At least one rule must permit the requested duration.
         rules_permitting(duration)?;
 
-        // The terms come from the rules for any duration. A long run must not escape the approvers
-        // of a rule that permits only short ones.
+        // A long deployment must not escape the approvers of a rule that permits only short ones.
+        // The terms therefore combine every rule that permits some duration. All of those permit 0.
         let rules = rules_permitting(DurationMs(0))?;
         let rule_holds = rules.iter().filter_map(|rule| rule.hold.clone()).collect();
         let owner = &subject.database.owner;

@@ -43,11 +43,12 @@ pub(crate) fn is_column_rule(policy: &Policy) -> Result<bool, String> {
 pub(crate) type ColumnRequests = BTreeMap<ColumnRef, (ColumnResource, BTreeSet<&'static str>)>;
 
 impl Policies {
-    /// Returns the actions that column rules must be asked about, for each column that the
-    /// statement uses.
+    /// Returns the questions to ask the policy's column rules: for each column that the statement
+    /// uses, the actions that it performs on that column.
     ///
-    /// The requests are grouped into rounds of evaluation. A column with several tags is in one
-    /// round per tag, because a Cedar entity has one tag.
+    /// A sensitive column has one or more tags, which say what kind of data it holds. A Cedar
+    /// entity can carry only one tag, so the questions are grouped into rounds of evaluation, and a
+    /// column appears in one round for each of its tags.
     pub(crate) fn column_requests(
         &self,
         facts: &StatementFacts,

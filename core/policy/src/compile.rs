@@ -398,40 +398,42 @@ impl Policies {
         }
     }
 
-    /// Compiles one rule of `file` and adds it to each set in which it is evaluated. An error is a
-    /// message for the rule's author.
+    /// Compiles one rule of `file`, and adds it to each Cedar policy set in which it is evaluated.
+    /// An error is a message for the rule's author.
     fn add_policy(&mut self, file: &PolicyFile, policy: &Policy) -> Result<(), String> {
         // A rule without `@id` is named after its file and the id that Cedar generated.
         let name = match policy.annotation("id") {
-            Some(id) => id.to_owned(),
+            Some(written_id) => written_id.to_owned(),
             None => format!("{}/{}", file.name, policy.id()),
         };
         let rule_id: RuleId = name.parse().map_err(|error| format!("@id(\"{name}\"): {error}"))?;
         let rule = compile_rule(rule_id, policy)?;
 
-        let id = PolicyId::new(&name);
+        let cedar_id = PolicyId::new(&name);
         let duplicate_error =
             || format!("a rule with @id(\"{name}\") already exists; rename this one");
-        if self.rules.contains_key(&id) {
+        if self.rules.contains_key(&cedar_id) {
             return Err(duplicate_error());
         }
 
-        // Rules about temporary access are evaluated apart from all others.
+        // Rules about requests for temporary access go into `self.access`. All others go into the
+        // main set.
         let is_access_rule = access::is_temporary_access_rule(policy);
         let set = if is_access_rule { &mut self.access } else { &mut self.set };
-        set.add(policy.new_id(id.clone())).map_err(|_| duplicate_error())?;
+        set.add(policy.new_id(cedar_id.clone())).map_err(|_| duplicate_error())?;
 
-        // Column rules and exemptions are also kept in subsets. Adding to a subset cannot fail,
-        // because the id was new in the whole set.
+        // Rules about single columns, and rules that exempt from an approval, are also evaluated by
+        // themselves, so each kind is copied to a subset. That cannot fail, because the ID was new.
         if !is_access_rule && columns::is_column_rule(policy)? {
-            _ = self.columns.add(policy.new_id(id.clone()));
+            _ = self.columns.add(policy.new_id(cedar_id.clone()));
+            // Note whether any column rule may test if a column is masked.
             self.reads_masked_flag |= tokens::mentions_any(&rule.source, &["masked"]);
         }
         if !rule.exempts.is_empty() {
-            _ = self.exemptions.add(policy.new_id(id.clone()));
+            _ = self.exemptions.add(policy.new_id(cedar_id.clone()));
         }
 
-        self.rules.insert(id, rule);
+        self.rules.insert(cedar_id, rule);
         Ok(())
     }
 }

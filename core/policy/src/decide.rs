@@ -57,7 +57,12 @@ impl Policies {
         })
     }
 
-    /// Decides whether a statement is allowed, held for approval, or denied.
+    /// Decides whether a statement is allowed, held for approval, or denied. `facts` describes what
+    /// the statement does, and `sensitive` lists the columns that hold sensitive data.
+    ///
+    /// The closure makes the checks, and the first one that fails denies the statement. Those that
+    /// pass add their rules, limits and approval terms to `tally`, from which the decision is
+    /// built.
     #[must_use]
     pub fn decide(
         &self,
@@ -72,16 +77,19 @@ impl Policies {
             facts,
             sensitive,
             |evaluator, principals, tally| {
-                // Functions that policy permits by name no longer make the statement opaque.
+                // An unknown function makes a statement opaque, which means that its effects are
+                // unknown. If policy permits the function by name, that reason is removed.
                 let facts = &calls::authorize_calls(evaluator, principals, subject, facts, tally)?;
                 let required = required_permissions(subject, facts)
                     .map_err(|error| denial_from_build_error(&error))?;
-                let to_skip_approval = permissions_to_skip_approval(subject, facts)
+                let without_approval = permissions_to_skip_approval(subject, facts)
                     .map_err(|error| denial_from_build_error(&error))?;
 
-                // Every principal in the delegation chain needs every permission.
+                // `principals` has the actor and everyone on whose behalf it acts. Each of them
+                // needs every permission.
                 for (id, principal) in principals {
                     tally.current_principal = Some(id.clone());
+
                     for permission in &required {
                         require_permission(evaluator, principal, permission, facts, tally)?;
                     }
@@ -90,10 +98,11 @@ impl Policies {
                 // Access is granted per table, and column rules can then narrow it.
                 self.evaluate_column_rules(evaluator, subject, context, facts, sensitive, tally)?;
 
-                // The statement is permitted, but rules can still hold it for approval.
+                // The statement is permitted. A rule that forbids running it without approval
+                // can still hold it until someone approves.
                 for (id, principal) in principals {
                     tally.current_principal = Some(id.clone());
-                    for permission in &to_skip_approval {
+                    for permission in &without_approval {
                         check_approval_needed(evaluator, principal, permission, facts, tally)?;
                     }
                 }
@@ -103,8 +112,10 @@ impl Policies {
         )
     }
 
-    /// Evaluates the column rules on each column that the statement uses, and stops at the first
-    /// denial. `table_evaluator` is the evaluator of the statement's other requests.
+    /// Evaluates the policy rules about single columns on each column that the statement uses, and
+    /// stops at the first denial. The rules that match are added to `tally`.
+    ///
+    /// `table_evaluator` is the evaluator that decided the statement's access to whole tables.
     fn evaluate_column_rules(
         &self,
         table_evaluator: &PolicyEvaluator<'_>,
@@ -118,11 +129,13 @@ impl Policies {
             return Ok(());
         }
 
+        // A rule can test whether a column is masked, so the masks are determined first.
         let to_denial = |error: BuildError| denial_from_build_error(&error);
         let masks = self.masks_for_column_rules(subject, context, sensitive)?;
         let principals = principal_chain_uids(subject).map_err(to_denial)?;
 
-        // A column with several tags is evaluated in one round per tag.
+        // A sensitive column can have several tags, but a Cedar entity carries only one. The
+        // columns are therefore evaluated in rounds, with one of their tags in each round.
         for round in self.column_requests(facts, sensitive, &masks) {
             let evaluator =
                 self.build_column_evaluator(table_evaluator, subject, &round).map_err(to_denial)?;
@@ -179,10 +192,12 @@ impl Policies {
         })
     }
 
-    /// Runs the authorization requests of `run_checks` and combines their results into a decision.
+    /// Runs `run_checks` and turns its result into a decision. An error denies the request.
+    /// Otherwise it is held if any matching rule requires an approval, and allowed if none does.
     ///
-    /// `run_checks` receives an evaluator, the principals of the delegation chain, and the tally in
-    /// which it collects matching rules, holds and limits.
+    /// `run_checks` receives a Cedar evaluator, the actor and the principals on whose behalf it
+    /// acts, and a tally to which it adds the matching rules, their limits and their approval terms
+    /// (holds).
     fn evaluate_and_build_decision(
         &self,
         subject: &PolicySubject<'_>,
@@ -201,8 +216,8 @@ impl Policies {
             ..DecisionBuilder::default()
         };
 
-        // A failure to build the requests counts as a denial, like a failed check.
-        let evaluate = || -> CheckResult {
+        // A failure to build the Cedar input must deny too. The closure catches its `?`.
+        let prepare_and_run_checks = || -> CheckResult {
             let evaluator = self
                 .build_evaluator(subject, context, facts, sensitive)
                 .map_err(|error| denial_from_build_error(&error))?;
@@ -210,10 +225,10 @@ impl Policies {
                 principal_chain_uids(subject).map_err(|error| denial_from_build_error(&error))?;
             run_checks(&evaluator, &principals, &mut tally)
         };
-        let outcome = evaluate();
+        let check_result = prepare_and_run_checks();
 
         let DecisionBuilder { mut rules, holds, strict, limits, .. } = tally;
-        let verdict = match outcome {
+        let verdict = match check_result {
             Ok(()) => match holds::combine_holds(holds, &subject.database.owner, facts) {
                 Ok(None) => Verdict::Allow,
                 Ok(Some(terms)) => Verdict::Hold(terms),
@@ -226,7 +241,7 @@ impl Policies {
             }
         };
 
-        // A held statement is always audited strictly.
+        // A rule or the statement itself can require strict auditing. A held statement always does.
         let strict = strict || matches!(verdict, Verdict::Hold(_));
         Decision {
             verdict,
@@ -471,8 +486,11 @@ fn require_permission(
     }
 }
 
-/// Evaluates a `WithoutApproval` request, and adds the holds that apply to `tally`. An error means
-/// that the statement is denied outright.
+/// Asks policy whether `principal` may use a resource without approval.
+///
+/// A `forbid` rule that names approvers does not deny the statement, but holds it until they
+/// approve. Such holds are added to `tally`, and the result is `Ok`. An error is an outright
+/// denial.
 fn check_approval_needed(
     evaluator: &PolicyEvaluator<'_>,
     principal: &EntityUid,
@@ -497,6 +515,7 @@ fn check_approval_needed(
         AuthorizationResult::No(rules) if rules.iter().any(|rule| rule.hold.is_none()) => {
             Err(denial_from_forbid_rules(&rules))
         }
+        // Every matching `forbid` can be satisfied by an approval.
         AuthorizationResult::No(rules) => {
             add_holds_unless_exempt(evaluator, principal, permission, rules, tally)
         }
@@ -504,7 +523,8 @@ fn check_approval_needed(
     }
 }
 
-/// Adds the approval terms of `holding_rules` to `tally`, except those that an exemption lifts.
+/// Adds the approval terms (holds) of `holding_rules` to `tally`, except those from which another
+/// rule exempts this request. `holding_rules` are the `forbid` rules that require an approval.
 fn add_holds_unless_exempt(
     evaluator: &PolicyEvaluator<'_>,
     principal: &EntityUid,
@@ -522,8 +542,9 @@ fn add_holds_unless_exempt(
         record_matched_rules(&exemptions, tally);
     }
 
-    // Nobody approves a statement whose holds are lifted by an exemption or by observe mode, so
-    // the limits of the `permit` rules still apply to it.
+    // In Cedar, a matching `forbid` hides the `permit` rules, and so their limits. If an exemption
+    // or observe mode lets the statement run without approval, those limits must still apply, so
+    // they are looked up separately.
     if is_exempt || tally.is_observed {
         add_overridden_permit_limits(evaluator, principal, permission, tally)?;
     }

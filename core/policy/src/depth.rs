@@ -74,7 +74,10 @@ impl BracketDepth {
     }
 }
 
-/// Computes the nesting depth of Cedar source from its tokens, without parsing. The result is
+/// Returns the depth of the expression tree that Cedar would build for `text`, without parsing it.
+/// Cedar parses recursively, so a rule that is too deep could overflow the stack.
+///
+/// Fails with the offset of the token at which the depth exceeds `DEPTH_MAX`. The result is
 /// arbitrary for input that Cedar rejects.
 pub fn nesting_depth(text: &str) -> Result<usize, DepthExceeded> {
     // Each open bracket has its own counters. `current` belongs to the innermost one.
@@ -98,11 +101,13 @@ pub fn nesting_depth(text: &str) -> Result<usize, DepthExceeded> {
             Sign("," | ";") => current.start_next_list_item(),
             // Each operator in a chain such as `a && b && c` adds a level.
             Sign("&&" | "||") | Word("if" | "when" | "unless") => current.start_next_boolean_term(),
+            // Any other operator adds a level within the current term.
             Sign("+" | "-" | "*" | "." | "!" | "<" | ">" | "==" | "!=" | "<=" | ">=")
             | Word("in" | "is" | "has" | "like") => current.operators += 1,
             Sign(_) | Word(_) | Text(_) => {}
         }
 
+        // Each bracket that is still open adds one level.
         deepest = deepest.max(enclosing.len() + current.depth());
         if deepest > DEPTH_MAX {
             return Err(DepthExceeded(offset));

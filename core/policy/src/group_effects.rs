@@ -164,15 +164,19 @@ impl Policies {
 
     /// Returns true if, because of `rule`, a principal may lose access by joining `group`.
     fn may_rule_restrict_new_member(&self, rule: &Policy, group: &GroupName) -> bool {
-        let effect = MembershipEffect::for_rule(rule, group.as_str());
+        // Determine whether joining the group can make the rule start or stop matching.
+        let match_change = MembershipEffect::for_rule(rule, group.as_str());
 
-        // The groups that `pack.analysts` excludes get more from `pack.people`.
+        // The default rule `pack.analysts` stops matching an analyst who joins certain groups. That
+        // is no loss if the default rule `pack.people` exists, because it permits those groups
+        // more.
         let is_replaced_by_more = is_shipped_as(rule, "pack.analysts")
             && self.set.policies().any(|other| is_shipped_as(other, "pack.people"));
-        let may_start_matching = effect.may_become_true;
-        let may_stop_matching = effect.may_become_false && !is_replaced_by_more;
+        let may_start_matching = match_change.may_become_true;
+        let may_stop_matching = match_change.may_become_false && !is_replaced_by_more;
 
-        // A mask or an approval step can replace a stricter one. The default pack's do not.
+        // The mask or the approval terms of one rule can replace stricter ones of another. The
+        // rules that ship with Writ never do that, so only custom rules count.
         let is_custom = !is_shipped(rule);
         let has_custom_mask = is_custom && rule.annotation("mask").is_some();
         let has_custom_terms =

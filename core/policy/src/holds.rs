@@ -37,9 +37,11 @@ pub(crate) struct RuleHold {
 }
 
 impl RuleHold {
-    /// Parses a rule's approval terms, or returns `None` if the rule does not ask for an approval.
+    /// Parses the annotations that say how a rule's requests are approved. Returns `None` if the
+    /// rule does not ask for an approval. An error is a message for the rule's author.
     ///
-    /// The terms are validated here so that a hold without approvers never reaches an edge.
+    /// The terms are validated when policy is compiled, so that no request waits without an
+    /// approver.
     pub(crate) fn from_policy(id: &RuleId, policy: &Policy) -> Result<Option<Self>, String> {
         // Two kinds of rule have approval terms: a `permit` of temporary access, and a `forbid` of
         // running statements without approval.
@@ -71,8 +73,8 @@ impl RuleHold {
         let terms = parse_hold_terms(id, policy)?;
         let hold = Self { terms, dry_run };
 
-        // Only a database has an owner. A request for access is for a group, unless it is for a
-        // deployment.
+        // A rule can name the database's owner as an approver. A request for temporary access is
+        // for a group, which has no owner, unless it is a request to deploy to a database.
         let is_for_group = is_access_rule && action != Some(access::DEPLOYMENT_ACTION);
         if is_for_group && hold.has_owner_approver() {
             return Err("a group has no owner; name the approvers' group in @approvers".to_owned());
@@ -251,15 +253,18 @@ pub(crate) fn parse_duration_annotation(
     })
 }
 
-/// Combines the terms of all rules that hold a statement. Returns `None` if no rule holds it.
+/// Combines the approval terms (holds) of several rules into terms that satisfy all of them.
+/// Returns `None` if `holds` is empty.
 ///
-/// `owner` is the group that owns the database.
+/// `owner` is the group that owns the database. It replaces the placeholder with which a rule names
+/// the owner as an approver.
 pub(crate) fn combine_holds(
     mut holds: Vec<RuleHold>,
     owner: &str,
     facts: &StatementFacts,
 ) -> Result<Option<HoldTerms>, Denial> {
-    // The owner is asked first, so the holds that start with the owner are merged first.
+    // The order of merging becomes the order of the approval steps. The owner is asked first, so
+    // the holds that start with the owner move to the front (`false` sorts before `true`).
     holds.sort_by_key(|hold| !hold.is_owner_first_approver());
     let mut combined: Option<HoldTerms> = None;
     for hold in &mut holds {
@@ -270,8 +275,8 @@ pub(crate) fn combine_holds(
         }
     }
 
-    // UPDATE and DELETE get a dry run by default, and other writes get one if a rule requests it.
-    // One rule that turns it off overrides both.
+    // A dry run measures the statement's effect before it is approved. UPDATE and DELETE get one by
+    // default, and other writes if a rule requests it. One rule that turns it off overrides both.
     let is_turned_off = holds.iter().any(|hold| hold.dry_run == Some(false));
     let is_requested = holds.iter().any(|hold| hold.dry_run == Some(true));
     let is_default = facts.kinds.contains(&StatementKind::Update)
@@ -279,7 +284,7 @@ pub(crate) fn combine_holds(
     let is_wanted = is_default || (is_requested && facts.may_write());
     let dry_run = is_wanted && !is_turned_off;
 
-    // If several rules set a row margin, the smallest applies.
+    // The row margin is how far the real run may exceed the dry run. The smallest one applies.
     let margins = holds.iter().filter_map(|hold| hold.terms.row_margin);
     let row_margin = margins.reduce(smaller_margin);
 

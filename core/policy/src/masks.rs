@@ -27,8 +27,9 @@ impl Policies {
         self.evaluate_masks(s, c, sensitive).map_err(|error| error.denial)
     }
 
-    /// Decides which of the `sensitive` columns are masked for the actor, and how. Fails if a rule
-    /// cannot be evaluated.
+    /// Decides which of the `sensitive` columns are masked for the actor, and how. Each entry pairs
+    /// a column with one tag, which is a kind of sensitive data. Fails if a rule cannot be
+    /// evaluated.
     pub(crate) fn evaluate_masks(
         &self,
         subject: &PolicySubject<'_>,
@@ -43,6 +44,7 @@ impl Policies {
 
         let principals =
             principal_chain_uids(subject).map_err(|error| denial_from_build_error(&error))?;
+        // This has the latest decision for each tag. `None` means that the column is not masked.
         let mut decisions_by_tag: BTreeMap<&Tag, Option<MaskDecision>> = BTreeMap::new();
 
         // A Cedar entity has one tag, so a column with several tags is in one batch per tag.
@@ -50,7 +52,8 @@ impl Policies {
             let evaluator = self.build_mask_evaluator(subject, context, &batch)?;
 
             for ColumnSensitivity { column, tag } in batch {
-                // If the rules depend only on tags, one decision serves all columns of a tag.
+                // If no rule looks at more of a column than its tag, the decision for one column is
+                // reused for the others. Otherwise each column is evaluated, and overwrites it.
                 let is_decided = self.masks_by_tag && decisions_by_tag.contains_key(tag);
                 if !is_decided {
                     let resource = column_uid(subject, column)
@@ -59,7 +62,6 @@ impl Policies {
                     decisions_by_tag.insert(tag, decision);
                 }
 
-                // A decision of `None` leaves the column unmasked.
                 if let Some(Some(mask)) = decisions_by_tag.get(tag) {
                     add_mask(&mut masks, column, tag, mask.clone());
                 }
@@ -178,8 +180,10 @@ fn decide_column_mask(
     Ok(Some(MaskDecision { kind, may_match, may_compute }))
 }
 
-/// Returns the mask for a column, combined over all principals that may not see it unmasked.
-/// Returns `None` if every principal may.
+/// Returns the kind of mask to apply to `column`, or `None` if it may be shown unmasked.
+///
+/// `principals` has the actor and everyone on whose behalf it acts. The column is unmasked only if
+/// policy permits that for all of them. Otherwise their masks are combined into one.
 fn combined_mask_kind(
     evaluator: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],

@@ -46,8 +46,9 @@ impl Policies {
             Effect::Forbid => "forbid",
         };
 
-        // Audit records never name a rule that is only about masks or connections. They name a
-        // rule about temporary access only if it asks for an approval.
+        // `is_recorded` says whether audit records can name this rule. They never name one that is
+        // only about masks or connections, and name one about temporary access only if it asks for
+        // an approval.
         let has_recorded_action = applies_to_any_action(policy, |action| {
             !MASK_ACTIONS.contains(&action) && action != "Connect"
         });

@@ -138,7 +138,7 @@ fn parse_field(line: &str) -> FieldSpec {
     let arguments = parse_macro_arguments(line);
     let argument = |index: usize| (*arguments.get(index).expect("an argument")).to_owned();
 
-    // The first argument is the message. The field's type follows it, if the macro takes one.
+    // The arguments are the message, up to two that describe the type, and three names.
     let type_index = 1;
     let kind = match macro_name {
         "WRITE_INT_FIELD" => FieldKind::Plain("i32"),

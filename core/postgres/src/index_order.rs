@@ -48,10 +48,12 @@ pub fn indexes_ordered_by_masks<'c>(
     masked_keys
 }
 
-/// Returns true if a statement stores a value in a column of [`indexes_ordered_by_masks`].
+/// Returns true if a write could be used to compare a chosen value with the real values of a masked
+/// column.
 ///
-/// The position of its row in that index then shows how other rows' masked values compare with the
-/// stored one. So can its position in a materialized view.
+/// An index on a masked column (see [`indexes_ordered_by_masks`]) sorts rows by their real values.
+/// If a client stores a value in that column, the position of its row shows which other values are
+/// smaller. So can its position in a materialized view.
 #[must_use]
 pub fn probes_index_order(
     catalog: &Catalog,
@@ -72,8 +74,9 @@ pub fn probes_index_order(
         return false;
     }
 
-    // A trigger can copy the assigned value into another table, now or at a later change of the
-    // row. A foreign key can copy it if existing rows are updated.
+    // The value can also reach such a column indirectly, so those writes are added. A trigger can
+    // copy it into another table, now or at a later change of the row. A foreign key can copy it if
+    // existing rows are updated.
     let mut writes: Vec<_> = facts.writes.iter().cloned().collect();
     let assigns_masked_column =
         writes.iter().any(|write| names_masked_column(catalog, masks, write));
@@ -92,8 +95,10 @@ pub fn probes_index_order(
         .any(|write| write_probes_order(write, catalog, names, masks, assigns_masked_column))
 }
 
-/// Returns true if `write` reaches a materialized view or an index that is ordered by a masked
-/// column. The written table is checked together with its partitions, parents and children.
+/// Returns true if `write` stores a value in a masked column by which an index or a materialized
+/// view may sort rows. The position of the written row would show how other masked values compare.
+///
+/// The written table is checked together with its partitions, parents and children.
 fn write_probes_order(
     write: &RelationUse,
     catalog: &Catalog,

@@ -200,7 +200,11 @@ fn opaque_analysis(text: &str, reason: OpaqueReason) -> Analysis {
     Analysis { text: text.to_owned(), facts, ..Analysis::default() }
 }
 
-/// Analyses `text`. Returns `None` if the definitions of its views do not fit on this stack.
+/// Parses `text` and collects the facts on which policy decides. An error says why the text cannot
+/// be analysed at all.
+///
+/// `Ok(None)` means that the stack was too small for the definitions of its views, and that the
+/// caller must try again on a larger one.
 fn collect_facts(
     text: &str,
     catalog: &Catalog,
@@ -212,29 +216,34 @@ fn collect_facts(
         return Err(OpaqueReason::Session(why.to_owned()));
     }
 
+    // Analyse the statements. The analyzer gets no masks, so it records facts and rewrites nothing.
     let mut tree = parse::parse(text)?;
-    let mut walk = Analyzer::new(catalog, names, None);
-    let counted_writes =
-        statements::guardrails::record_facts(&tree, catalog, names, &mut walk.collector.facts);
-    let destroys_existing = analyze_statements(&mut walk, &mut tree);
-    let Analyzer { resolver, script, mut collector, code, .. } = walk;
+    let mut analyzer = Analyzer::new(catalog, names, None);
+    let writes_with_row_count =
+        statements::guardrails::record_facts(&tree, catalog, names, &mut analyzer.collector.facts);
+    let alters_permanent_object = analyze_statements(&mut analyzer, &mut tree);
+    let Analyzer { resolver, script, mut collector, code, .. } = analyzer;
 
-    // Whether the DDL is only temporary can be decided only after the last statement.
-    if !destroys_existing {
+    // ALTER and DROP of only temporary objects get their own kind, because no other session can use
+    // those. That is known only after the last statement.
+    if !alters_permanent_object {
         ddl::new_relations::mark_ddl_as_temporary(&mut collector);
     }
     ddl::temporary_relations::reconcile_temp_schema_facts(&script, &mut collector);
+    // DDL on a relation also changes the meaning of the stored code that names it.
     record_code_affected_by_ddl(&script.changed_names, catalog, &mut collector.facts);
 
-    // Find the places in `text` at which schema names must be inserted.
+    // Schema names are inserted into the SQL, so that the server resolves each name as the analysis
+    // did. If their offsets cannot be found, the statement is opaque (not understood).
     let qualifiers = resolver.qualifiers.into_offsets(text, &tree).unwrap_or_else(|reason| {
         collector.mark_opaque(reason);
         Default::default()
     });
 
-    // Report the calls that the walk did not reach, and the writes that no command tag counts.
+    // A function call that the analysis did not reach could do anything.
     routines::skipped_calls::mark_opaque_if_call_skipped(&code, tree, &mut collector);
-    collector.facts.uncounted_changes |= collector.extents.write_count() > counted_writes;
+    // The server reports row counts only for some writes, and not for one inside a CTE.
+    collector.facts.uncounted_changes |= collector.extents.write_count() > writes_with_row_count;
 
     if resolver.too_deep {
         return Ok(None);
@@ -264,7 +273,9 @@ fn record_unlisted_settings(collector: &mut FactCollector, catalog: &Catalog) {
     }
 }
 
-/// Assembles the analysis of `text` from the results of a completed pass over its statements.
+/// Assembles the analysis of `text` from a completed pass over its statements. `collector` has the
+/// facts of that pass, `code` what it learned about functions, and `qualifiers` the schema names to
+/// insert into the SQL.
 fn build_analysis(
     text: &str,
     qualifiers: analyzer::state::SchemaQualifiers,
@@ -275,7 +286,9 @@ fn build_analysis(
 ) -> Analysis {
     let rare_sql = std::mem::take(&mut collector.rare_sql);
 
-    // If a statement can change what a later one means, each must be decided separately.
+    // DDL, PREPARE or a change of the search path can change what a later statement means, which
+    // the analysis cannot predict. Such a query string must be decided one statement at a time, and
+    // is opaque (not understood) as a whole.
     let affects_later_statements = collector.facts.session.contains(&SessionEffect::Definitions)
         || !collector.facts.prepares.is_empty()
         || collector.uses_stale_name;
@@ -303,45 +316,51 @@ fn build_analysis(
     }
 }
 
-/// Analyses every statement of a query string in order. Returns true if one alters or drops an
-/// object that is not temporary.
-fn analyze_statements(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bool {
-    let mut destroys_existing = false;
+/// Analyses every statement of a query string in order, and carries over what each one changes for
+/// the next. Returns true if one alters or drops an object that is not temporary.
+fn analyze_statements(analyzer: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bool {
+    let mut alters_permanent_object = false;
     for raw in &mut tree.stmts {
         let Some(statement) = raw.stmt.as_deref_mut() else { continue };
-        walk.collector.facts.statements = walk.collector.facts.statements.saturating_add(1);
+        analyzer.collector.facts.statements = analyzer.collector.facts.statements.saturating_add(1);
 
-        // These are taken first, because the analysis can change the tree and the known names.
-        let keeps_code =
+        // Inspect the statement first, because its analysis can change the tree and the known
+        // names.
+        let keeps_all_routines =
             statement.node.as_ref().is_some_and(routines::function_bodies::changes_no_routines);
-        let is_on_temporary = ddl::new_relations::targets_only_temporary(statement, &walk.resolver);
-        let alterations_before = walk.collector.extents.alterations;
+        let is_on_temporary =
+            ddl::new_relations::targets_only_temporary(statement, &analyzer.resolver);
+        let alterations_before = analyzer.collector.extents.alterations;
 
-        walk.analyze_statement(statement);
+        analyzer.analyze_statement(statement);
 
-        let alters_object = walk.collector.extents.alterations > alterations_before;
-        destroys_existing |= alters_object && !is_on_temporary;
-        walk.script.code_changed |= !keeps_code;
+        // The analysis counts each ALTER and DROP, so a higher count means that this was one.
+        let alters_object = analyzer.collector.extents.alterations > alterations_before;
+        alters_permanent_object |= alters_object && !is_on_temporary;
+        analyzer.script.code_changed |= !keeps_all_routines;
 
-        // Both flags describe one statement, so they are reset for the next.
-        let ran_code = std::mem::take(&mut walk.code.ran_code);
-        let changes_names = std::mem::take(&mut walk.script.names_changing);
+        // The analysis sets these two flags for the current statement, and `take` resets them.
+        // `names_changing` means that it may change how names resolve, as SET search_path does.
+        let ran_code = std::mem::take(&mut analyzer.code.ran_code);
+        let changes_names = std::mem::take(&mut analyzer.script.names_changing);
         if changes_names {
             if ran_code {
+                // The code could run before or after the change, so its names are uncertain.
                 let why = "a statement that changes name resolution also calls user-defined code";
-                walk.collector.mark_opaque(OpaqueReason::Session(why.to_owned()));
+                analyzer.collector.mark_opaque(OpaqueReason::Session(why.to_owned()));
             }
-            walk.script.names_changed = true;
+            analyzer.script.names_changed = true;
             // The cached function bodies were analysed under the old name resolution.
-            walk.code.bodies.clear();
+            analyzer.code.bodies.clear();
         }
     }
 
-    walk.record_implicit_code();
-    if walk.collector.facts.statements == 0 {
-        walk.collector.facts.kinds.insert(StatementKind::Empty);
+    // Add the code that the statements run without naming it, such as triggers and casts.
+    analyzer.record_implicit_code();
+    if analyzer.collector.facts.statements == 0 {
+        analyzer.collector.facts.kinds.insert(StatementKind::Empty);
     }
-    destroys_existing
+    alters_permanent_object
 }
 
 const TOO_LONG_TO_REWRITE: &str = "the INSERT is too long to be rewritten, and it reads a masked column or may store a mask; send fewer rows at a time";
@@ -617,8 +636,10 @@ impl Analysis {
         }
     }
 
-    /// Rewrites the query string to read `masks` in place of the masked columns. With
-    /// `keeps_estimates`, an EXPLAIN of such a read may still show the planner's estimates.
+    /// Rewrites the query string to read `masks` in place of the masked columns. The default
+    /// outcome means that it can run unchanged. An error says why it cannot be masked.
+    ///
+    /// With `keeps_estimates`, an EXPLAIN of a masked read may still show the planner's estimates.
     fn rewrite_with_masks(
         &self,
         catalog: &Catalog,
@@ -626,6 +647,8 @@ impl Analysis {
         masks: &ColumnMasks,
         keeps_estimates: bool,
     ) -> Result<RewriteOutcome, OpaqueReason> {
+        // A rewrite is certainly needed if the query reads masked columns, or has options with
+        // which the server would report on them, as those of EXPLAIN can.
         let reads_masks =
             self.reads_masked_columns(catalog, masks) || self.explains_prepared_statement(masks);
         let needs = RewriteNeeds {
@@ -634,7 +657,10 @@ impl Analysis {
             hides_costs: reads_masks && !keeps_estimates,
         };
 
-        // E7: naming a masked relation is enough, because the analysis may have missed a column.
+        // In three more cases the rewriting pass runs as a precaution. The analysis may have missed
+        // a column of a masked relation that the query names (E7). A materialized view may hold
+        // what its functions read earlier. A setting whose name is a parameter could be any
+        // setting.
         let uses_matview = !masks.is_empty() && self.uses_matview_and_user_functions(catalog);
         let names_masked = self.names_masked_relation(catalog, masks);
         let may_need_rewrite = names_masked || uses_matview || self.reads_bound_setting;
@@ -642,21 +668,26 @@ impl Analysis {
             return Ok(RewriteOutcome::default());
         }
 
-        // Policy decides on untrusted functions. Any other opaque part could hide a masked read.
+        // `opaque` lists what the analysis did not understand. Policy decides on untrusted
+        // functions, but anything else could hide a read of a masked column.
         for reason in &self.facts.opaque {
             if !matches!(reason, OpaqueReason::UntrustedFunction(_)) {
                 return Err(reason.clone());
             }
         }
 
+        // Insert the schema names first, so that the server resolves names as the analysis did.
         let text = resolve::qualify::insert_qualifiers(&self.text, &self.qualifiers);
         parse::with_enough_stack(&self.text, REWRITE_EXTRA_DEPTH, || {
             self.rewrite_on_current_stack(&text, catalog, names, masks, needs)
         })
     }
 
-    /// Applies `masks` to `text`, which is the query string with its schema qualifiers. Returns
-    /// `None` if the definitions of its views do not fit on this stack.
+    /// Rewrites `text`, the query string with its schema names inserted, to read `masks` in place
+    /// of the masked columns. An error says why it cannot be masked.
+    ///
+    /// `Ok(None)` means that the stack was too small for the definitions of its views, and that the
+    /// caller must try again on a larger one.
     fn rewrite_on_current_stack(
         &self,
         text: &str,
@@ -666,34 +697,40 @@ impl Analysis {
         needs: RewriteNeeds,
     ) -> Result<Option<RewriteOutcome>, OpaqueReason> {
         let mut tree = parse::parse(text)?;
+        // The caller must know where the query filters, joins or groups on masks. Look for that
+        // before the tree is changed.
         let mask_computations = if needs.reads_masks {
             lineage::find_computations_on_masks(&tree, catalog, names, masks)
         } else {
             Vec::new()
         };
 
-        // An analyzer that has masks rewrites the tree in place.
-        let mut walk = Analyzer::new(catalog, names, Some(masks));
-        walk.rewriter.known_reads = Some(&self.facts.reads);
-        walk.rewriter.named_columns = NamedColumns::find(&mut tree);
-        analyze_statements(&mut walk, &mut tree);
-        let Analyzer { resolver, collector, rewriter, .. } = walk;
+        // An analyzer that has masks rewrites the tree in place. It replaces each masked relation
+        // with a subquery, which can omit the columns that the query does not use.
+        let mut analyzer = Analyzer::new(catalog, names, Some(masks));
+        analyzer.rewriter.known_reads = Some(&self.facts.reads);
+        analyzer.rewriter.named_columns = NamedColumns::find(&mut tree);
+        analyze_statements(&mut analyzer, &mut tree);
+        let Analyzer { resolver, collector, rewriter, .. } = analyzer;
         if resolver.too_deep {
             return Ok(None);
         }
 
-        // Policy saw only the original facts, so the rewrite must add no opaque part.
+        // Fail if the rewriter refused. Also fail if this pass did not understand something that
+        // the first pass did, because policy sees only the facts of the first.
         let new_opaque = collector.facts.opaque.difference(&self.facts.opaque).next();
         if let Some(reason) = rewriter.refusal.as_ref().or(new_opaque) {
             return Err(reason.clone());
         }
 
-        // Policy must decide each definition over masked columns before the SQL may run.
+        // A definition over masked columns, such as an index, works on their real values. No SQL is
+        // returned for it, because policy must decide on it first.
         let masked_definitions = collector.masked_definitions;
         if !masked_definitions.is_empty() {
             return Ok(Some(RewriteOutcome { masked_definitions, ..RewriteOutcome::default() }));
         }
 
+        // If the pass was only a precaution and changed nothing, the original SQL can run.
         if !needs.must_rewrite() && !rewriter.is_changed {
             return Ok(Some(RewriteOutcome::default()));
         }

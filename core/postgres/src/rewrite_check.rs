@@ -106,7 +106,11 @@ impl<'a> RewriteCheck<'a> {
                 || resolver.must_refuse_matview(view, self.masks, code))
     }
 
-    /// Checks that `sql` has a reason for each of its reads of a masked column.
+    /// Verifies that the rewritten `sql`, which is about to go to the server, exposes no real value
+    /// of a masked column. `references` lists every column read that a fresh analysis found in it.
+    ///
+    /// Fails on the first masked column that is read without a valid reason. On success, the result
+    /// says whether the SQL reads any real value at all.
     fn check_reads(
         &self,
         sql: &str,
@@ -120,7 +124,8 @@ impl<'a> RewriteCheck<'a> {
         for read in &references.reads {
             let Some(relation) = self.catalog.relation_by_oid(read.oid) else { continue };
 
-            // A view that is written also has the masks of its base columns.
+            // Look up the relation's masks once. A view that is the target of a write also has the
+            // masks of its base columns.
             let is_view_target = read.is_target && relation.kind == RelationKind::View;
             let cache_key = (read.oid, read.only, is_view_target);
             let masks = mask_cache.entry(cache_key).or_insert_with(|| {
@@ -135,8 +140,10 @@ impl<'a> RewriteCheck<'a> {
                 let Some(mask) = masks.get(column) else { continue };
                 let masked = MaskedColumn { relation, name: column, mask };
 
-                // A masked column may be read to keep its value, for a permitted `Match`, or to
-                // compute its mask. A join or COPY reads without a reference, and has no reason.
+                // There are three valid reasons: the reference keeps the column's old value in an
+                // UPDATE, is in an equality filter that policy permits (a match), or is part of the
+                // expression that computes the mask. An implicit read, by a join or COPY, has no
+                // reference and never qualifies.
                 let is_allowed = match &read.reference {
                     Some(reference) => {
                         self.is_guard_or_match(references, read, masked)
@@ -213,7 +220,12 @@ impl MaskFinder<'_> {
         true
     }
 
-    /// Returns the byte range of the mask expression that contains `reference`, if there is one.
+    /// Checks whether a `reference` to a masked column in rewritten SQL is part of the expression
+    /// that masks that column, and so exposes nothing. Returns the byte range of that expression,
+    /// or `None` if there is none.
+    ///
+    /// The expected expression is generated again, and compared token by token with the SQL around
+    /// the reference.
     fn find_mask(
         &mut self,
         reference: &WrittenReference,

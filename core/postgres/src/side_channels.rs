@@ -131,11 +131,13 @@ pub fn show_server_activity(masks: &mut ColumnMasks) {
     }
 }
 
-/// Returns masks under which an EXPLAIN may keep its estimates, or `None` if it must lose them.
+/// Decides whether EXPLAIN may show its cost and row estimates to a user with masked columns.
+/// Estimates come from statistics of the real values, so they could reveal those.
 ///
-/// The returned masks are constants that do not refer to their columns, so the planner never
-/// consults the statistics of a masked value. They apply only if they give the statement the same
-/// results as its own masks, apart from NULL.
+/// They are safe if each mask is a constant that does not mention its column, because the planner
+/// then never consults those statistics. Returns masks of that form to rewrite the statement with.
+/// Returns `None` if the estimates must be removed, which includes the case that these masks would
+/// change the statement's results (apart from NULL).
 pub(crate) fn masks_for_estimates(
     masks: &ColumnMasks,
     facts: &StatementFacts,
@@ -150,7 +152,8 @@ pub(crate) fn masks_for_estimates(
         return None;
     }
 
-    // The returned masks permit no matching, so they could give other results.
+    // Policy may let equality filters match the real values of a masked column. The returned masks
+    // do not allow that, so they could give other results.
     if masks.may_match_any_column() {
         return None;
     }
@@ -170,6 +173,7 @@ pub(crate) fn masks_for_estimates(
         }
     }
 
+    // A limited role has no privilege on masked columns, so its masks never mention them.
     let mut constant_masks = masks.clone();
     constant_masks.restrict_to_limited_role();
     Some(constant_masks)

@@ -79,7 +79,12 @@ pub struct ConsistencyProver {
 }
 
 impl ConsistencyProver {
-    /// Starts the proof that a tree of `new_size` leaves extends `old`.
+    /// Starts an RFC 6962 consistency proof that a Merkle tree of `new_size` leaves extends `old`.
+    ///
+    /// The old leaves may have been deleted, so `old` has only the roots of its perfect subtrees.
+    /// Those supply the proof's hashes on the left. A hash on the right covers new leaves, which
+    /// are added later. It is left as `None` in `proof`, and `missing` records how many leaves it
+    /// covers.
     #[must_use]
     pub fn new(old: &MerkleFrontier, new_size: u64) -> Self {
         let mut proof = Vec::new();

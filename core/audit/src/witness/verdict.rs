@@ -122,10 +122,15 @@ impl<'p> WitnessTestimony<'p> {
         failed.map(|(name, reply)| format!("witness {name} {}", reply.describe_failure())).collect()
     }
 
-    /// Returns the largest tree that a quorum has cosigned, and the problems that were found.
+    /// Checks the audit records against what the witnesses have signed.
     ///
-    /// `roots` has the roots of the verified records by tree size. Retention has deleted the first
-    /// `removed` records, so smaller trees have no root.
+    /// A witness is an outside party that cosigns "notes", each stating the size and root of the
+    /// records' Merkle tree, so that records cannot be rewritten unnoticed. `roots` has the roots
+    /// computed from the records, by tree size. The first `removed` records have been deleted, so
+    /// smaller trees cannot be checked.
+    ///
+    /// Returns the largest matching tree that a quorum of witnesses has cosigned, if any, and the
+    /// problems that were found.
     #[must_use]
     pub fn judge(
         &self,
@@ -153,7 +158,9 @@ impl<'p> WitnessTestimony<'p> {
             return (None, findings);
         };
 
-        // If the witnesses were asked, a quorum must confirm the size to exclude a rollback.
+        // Stored notes cannot show that newer records were removed together with their notes. So if
+        // the witnesses were asked, a quorum must also have confirmed the current tree. In
+        // `replies`, a value of `None` stands for a valid cosignature.
         let has_confirmed =
             |witness: &Witness| self.replies.get(witness.name.as_str()) == Some(&None);
         let is_confirmed = self.replies.is_empty() || self.policy.is_quorum(has_confirmed);
@@ -161,6 +168,7 @@ impl<'p> WitnessTestimony<'p> {
             findings.push(WitnessFinding::NotConfirmed);
         }
 
+        // List the witnesses that vouch for that tree, each with the time of its signature.
         let mut witnesses = Vec::new();
         for witness in self.policy.witnesses() {
             if let Some(signed_at) = Self::first_cosigned_at(&matching, witness, size) {

@@ -51,12 +51,15 @@ fn has_variety(values: &[&str]) -> bool {
     distinct.len() >= VALUES_MIN && prefixes.len() >= DISTINCT_PREFIXES_MIN
 }
 
-/// Returns the highest percentage of `candidates` that one country's numbering plan accepts, or
-/// `None` if no plan accepts enough of them.
+/// Tests whether `candidates` are phone numbers of one country, written without a country code.
+///
+/// Returns the highest percentage of them that any country's numbering plan accepts. Returns `None`
+/// if no plan accepts enough of them, or if there are too few candidates to tell.
 fn best_percent_in_one_country(candidates: &[&str]) -> Option<usize> {
-    // Scrambled numbers show how many would be valid by chance.
+    // Some plans accept almost any digits of the right length. Testing the same values with their
+    // digits scrambled shows how many are valid by chance.
     let scrambled: Vec<String> = candidates.iter().map(|value| scramble_digits(value)).collect();
-    let controls: Vec<&str> = scrambled.iter().map(String::as_str).collect();
+    let scrambled_values: Vec<&str> = scrambled.iter().map(String::as_str).collect();
 
     let first_candidates = candidates.get(..PREFILTER_VALUES)?;
     let mut best_percent: Option<usize> = None;
@@ -72,7 +75,7 @@ fn best_percent_in_one_country(candidates: &[&str]) -> Option<usize> {
         }
 
         // A plan that also accepts the scrambled numbers is not evidence.
-        let chance_percent = percent_valid_in_numbering_plan(plan, &controls);
+        let chance_percent = percent_valid_in_numbering_plan(plan, &scrambled_values);
         if chance_percent + MARGIN_OVER_CHANCE_MIN <= valid_percent {
             best_percent = best_percent.max(Some(valid_percent));
         }

@@ -402,7 +402,8 @@ fn join_words_without_accents<W: AsRef<str>>(words: &[W]) -> String {
     })
 }
 
-/// Returns the category that a column name suggests.
+/// Returns the category of sensitive data that a column's name suggests, if any. The name is split
+/// into words and searched for known phrases, in English and in other languages.
 pub(crate) fn suggested_category(name: &str) -> Option<DataCategory> {
     static MATCHER: LazyLock<PhraseMatcher> = LazyLock::new(|| {
         let phrases = [&PHRASES[..], &secrets::PHRASES, &NUMBER_PHRASES].concat();
@@ -426,10 +427,13 @@ pub(crate) fn suggested_category(name: &str) -> Option<DataCategory> {
             other => normalized_words.push(other),
         }
     }
-    let joined = join_words_without_accents(&normalized_words);
+    let normalized_name = join_words_without_accents(&normalized_words);
 
     // The longest phrase wins: `ip_address` is not a postal address.
-    let matches = [MATCHER.longest_match(&joined), translations::match_column_name(&joined)];
+    let matches = [
+        MATCHER.longest_match(&normalized_name),
+        translations::match_column_name(&normalized_name),
+    ];
     let (phrase, kind) = matches.into_iter().flatten().max_by_key(|(phrase, _)| phrase.len())?;
 
     // A suffix such as `id` marks metadata, unless it is part of the phrase. `tax_id` holds the

@@ -254,36 +254,39 @@ impl ScanMatches<'_> {
         }
     }
 
-    /// Runs the detectors for the byte at offset `at`. Returns the first match, or the offset at
-    /// which scanning resumes.
+    /// Looks for sensitive data around the byte at offset `at`.
+    ///
+    /// The scan stops only at "trigger" bytes that such data must contain, such as the `@` of an
+    /// e-mail address. The byte selects which detectors run. Returns `Found` with the first match,
+    /// or `On` with the offset at which scanning resumes.
     fn match_at_trigger_byte(&self, at: usize) -> ScanStep {
         let text = self.text;
         let byte = text.get(at).copied().unwrap_or(0);
 
         // A match can start before its trigger byte, but it must not overlap the previous match.
-        let floor = self.previous_end;
+        let earliest_start = self.previous_end;
         let detected = match trigger_for_byte(byte) {
             // A run of digits is examined, or skipped, as a whole.
             TriggerByte::Digit => {
                 let length = number::digit_run_length(text, at);
                 if number::can_digit_run_start_match(text, at, length) {
-                    return number::match_at_digits(text, at, length, floor);
+                    return number::match_at_digits(text, at, length, earliest_start);
                 }
                 return ScanStep::On(at + length);
             }
-            TriggerByte::At => secret::match_url_password(text, at, floor)
-                .or_else(|| mail::match_email(text, at, floor)),
+            TriggerByte::At => secret::match_url_password(text, at, earliest_start)
+                .or_else(|| mail::match_email(text, at, earliest_start)),
             TriggerByte::Dollar => secret::match_password_hash(text, at),
-            TriggerByte::Colon => network::match_mac_or_ipv6(text, at, floor)
+            TriggerByte::Colon => network::match_mac_or_ipv6(text, at, earliest_start)
                 .or_else(|| secret::match_assigned_secret(text, at)),
             TriggerByte::Equals => {
-                secret::match_token(text, at, floor, &tokens::EQUALS_SIGN_FORMATS)
+                secret::match_token(text, at, earliest_start, &tokens::EQUALS_SIGN_FORMATS)
                     .or_else(|| secret::match_assigned_secret(text, at))
             }
-            TriggerByte::Dash => network::match_dashed_mac(text, at, floor)
-                .or_else(|| secret::match_secret_at_dash(text, at, floor)),
-            TriggerByte::Dot => secret::match_token(text, at, floor, &tokens::DOT_FORMATS),
-            TriggerByte::Underscore => secret::match_secret_at_underscore(text, at, floor),
+            TriggerByte::Dash => network::match_dashed_mac(text, at, earliest_start)
+                .or_else(|| secret::match_secret_at_dash(text, at, earliest_start)),
+            TriggerByte::Dot => secret::match_token(text, at, earliest_start, &tokens::DOT_FORMATS),
+            TriggerByte::Underscore => secret::match_secret_at_underscore(text, at, earliest_start),
             TriggerByte::Plus => number::match_international_phone(text, at),
             TriggerByte::Nothing => None,
         };

@@ -76,14 +76,18 @@ pub(super) fn can_digit_run_start_match(text: &[u8], at: usize, length: usize) -
     }
 }
 
-/// Matches a value that starts with the `length` digits at offset `start`. If there is none,
-/// scanning resumes after the digits. A prefix of letters may extend back to the offset `floor`.
+/// Looks for a value, such as a card number, that starts with the run of `length` digits at offset
+/// `start`. A match may include letters before the digits, back to the offset `floor`.
+///
+/// Returns `Found` with the match, or `On` with the offset after the digits, where scanning
+/// resumes.
 pub(super) fn match_at_digits(text: &[u8], start: usize, length: usize, floor: usize) -> ScanStep {
     let end = start + length;
     let follows_letter = byte_before(text, start).is_some_and(|byte| byte.is_ascii_alphabetic());
 
     // The number of digits and the byte after them select the detectors.
     let detected = match (length, text.get(end)) {
+        // Some identity numbers start with letters.
         _ if follows_letter => match_letter_prefixed_id(text, start, length, floor),
 
         // Many long numbers pass the card checksum by chance, so a keyword is also required.
@@ -92,7 +96,8 @@ pub(super) fn match_at_digits(text: &[u8], start: usize, length: usize, floor: u
             if card.is_some() && secret::has_card_keyword_before(text, start) { card } else { None }
         }
 
-        // A short run may be the first group of a longer number.
+        // A short run before a separator may be the first group of a longer number, as in
+        // `123-45-6789` or `10.0.0.1`.
         (3..=7, Some(b'-' | b' ' | b'.' | b')' | b'+' | b'/' | b'A'..=b'F'))
         | (1..=2, Some(b'.')) => match_grouped_number(text, start, length)
             .or_else(|| match_national_phone(text, start, length)),
@@ -102,6 +107,7 @@ pub(super) fn match_at_digits(text: &[u8], start: usize, length: usize, floor: u
         (8, Some(b'A'..=b'Z' | b'-')) => match_spanish_dni(text, start),
         (7, Some(b'A'..=b'W')) => match_national_id(text, start),
 
+        // A bare run of this length counts as a phone number only near a keyword.
         (8..=12, _) => match_phone_by_keyword(text, start, end),
         _ => None,
     };

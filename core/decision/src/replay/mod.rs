@@ -192,8 +192,11 @@ impl UnrecordedInputs {
         }
     }
 
-    /// Returns `recorded` and the contexts that differ from it only in inputs that the audit log
-    /// does not record. Each unknown input multiplies the number of contexts.
+    /// Returns every request context under which a past statement may have been decided.
+    ///
+    /// The audit log does not record all inputs of a policy decision. Starting from the `recorded`
+    /// context, each step below adds a copy of all contexts so far for each value that one unknown
+    /// input may have had. `self` holds the values that matter to the policy rules.
     #[must_use]
     pub fn possible_contexts(
         &self,
@@ -284,8 +287,12 @@ impl ReplayedDecision {
 }
 
 impl RecordedDecision<'_> {
-    /// Returns the changes that the proposed policy makes to this statement, which may be none.
-    /// `inputs` lists the sets of inputs that the recorded decision may have had.
+    /// Returns how the proposed policy would change the decision on this past statement, compared
+    /// with the current policy. The result is empty if nothing would change.
+    ///
+    /// The audit log does not record every input of a decision, so `inputs` lists the candidates.
+    /// Only those that reproduce the recorded decision count. Fails if none does, or if they
+    /// disagree about the changes.
     pub fn replay(
         &self,
         policies: ReplayPolicies<'_>,
@@ -411,14 +418,16 @@ impl RecordedDecision<'_> {
         })
     }
 
-    /// Returns the differences between two decisions on this statement, each with its cause.
+    /// Returns the differences between two policy decisions on this statement, `before` and `after`
+    /// a proposed change. Each difference comes with its cause, such as the rules responsible.
     fn diff_decisions(
         &self,
         policies: ReplayPolicies<'_>,
         mut before: ReplayedDecision,
         mut after: ReplayedDecision,
     ) -> DecisionChanges {
-        // A template is approved in advance, so its statement runs even if policy holds it.
+        // A "hold" makes a statement wait for approval. A statement that ran from a template was
+        // approved in advance, so for it a hold is the same as being allowed.
         for ReplayedDecision { decision, .. } in [&mut before, &mut after] {
             if self.is_template_run() && matches!(decision.verdict, Verdict::Hold(_)) {
                 decision.verdict = Verdict::Allow;

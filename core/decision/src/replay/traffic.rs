@@ -153,10 +153,12 @@ pub struct TrafficReplayer {
 }
 
 impl TrafficReplayer {
-    /// Prepares the replay of the statements from `since` on. `proposed` has the source files and
-    /// the compiled form of a proposed policy, if there is one.
+    /// Prepares to evaluate the policies again on the statements that were recorded from `since`
+    /// on.
     ///
-    /// Returns `None` if the policy in force does not compile.
+    /// That needs each policy version that was in force during the period, from `history`.
+    /// `proposed` has the source files and the compiled form of a policy to compare with the
+    /// current one, if there is one. Returns `None` if the current policy does not compile.
     #[must_use]
     pub fn new(
         history: PolicyHistory,
@@ -165,7 +167,8 @@ impl TrafficReplayer {
         proposed: Option<(&[PolicyFile], Arc<Policies>)>,
         server_activity: ServerActivityLookup,
     ) -> Option<Self> {
-        // Start with the version before the one in force at `since`, because an edge can lag.
+        // The version in force at `since` is `earlier_count - 1`. An edge proxy can lag behind, so
+        // start one version before that.
         let earlier_count =
             history.versions.partition_point(|version| version.applied_at <= since.0);
         let first_number = earlier_count.saturating_sub(2);
@@ -190,7 +193,8 @@ impl TrafficReplayer {
         };
         all_files.extend(writ_policy::default_pack());
 
-        // The lake needs to tell statements apart only by the attributes that some rule reads.
+        // Statements are read from the audit store in groups with equal inputs. To keep the groups
+        // few, group only by the attributes that some rule in `all_files` reads.
         let mut context_columns = Vec::new();
         for (attributes, column) in CONTEXT_ATTRIBUTE_COLUMNS {
             if strings_in_rules_with_attributes(&all_files, attributes).is_some() {
@@ -229,8 +233,11 @@ impl TrafficReplayer {
         &self.history
     }
 
-    /// Returns the actor of `statements` as it was at the time `at`, as it is now, and as it would
-    /// be after `removal`. Returns `None` if the history lacks one of its principals.
+    /// Returns three versions of the actor (the principal and those it acts for) that ran
+    /// `statements`: as it was then, as it is now, and as it would be after `removal` takes a
+    /// member out of a group. Temporary memberships count as of the time `at`.
+    ///
+    /// Returns `None` if the history lacks one of the principals.
     fn actors(
         &self,
         statements: &StatementGroup,
@@ -241,7 +248,8 @@ impl TrafficReplayer {
 
         let past_chain = self.principal_chain(statements, statements.epoch)?;
 
-        // The groups that the member has already left are missing both before and after.
+        // `already_left` are groups to leave out of both versions, so that the two differ only in
+        // `group`.
         let mut current_chain = self.principal_chain(statements, LATEST_EPOCH)?;
         let mut proposed_chain = current_chain.clone();
         if let Some(GroupRemoval { member, group, already_left }) = removal {
@@ -309,13 +317,18 @@ impl TrafficReplayer {
         Some(removed.into_iter().map(SimulatedDatabase::from).collect())
     }
 
-    /// Returns the changes that the proposed policy and `removal` make to the statements of `group`.
+    /// Returns how the decision on a `group` of similar past statements would change under the
+    /// proposed policy, and with `removal`, which takes a member out of an access group.
+    ///
+    /// Fails with the obstacle if the recorded decision cannot be reproduced.
     pub fn replay(
         &mut self,
         traffic: &RecordedTraffic,
         group: &StatementGroup,
         removal: Option<GroupRemoval<'_>>,
     ) -> ReplayResult {
+        // Collect what the decision was based on: the statement's analysis, the policy of that
+        // time, and the times to test, each with the principals as they were then.
         let (facts, sensitive) = traffic.facts_for_group(group).ok_or(ReplayObstacle::NoFacts)?;
         let version = self.history.version_at_epoch(group.epoch);
         let recorded = self.versions.get(&version).ok_or(ReplayObstacle::NoHistory)?;

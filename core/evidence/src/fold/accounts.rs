@@ -97,7 +97,8 @@ impl AccountHistories {
     }
 }
 
-/// Returns one row per account created before the period ended, with its state at that end.
+/// Returns one row for each account created before the audit period ended, with its state at that
+/// end. A "leaver" is a user who is on the list of people that left the organization.
 pub(super) fn account_rows(
     histories: &AccountHistories,
     sessions: &SessionFold<'_>,
@@ -113,7 +114,8 @@ pub(super) fn account_rows(
             continue;
         }
 
-        // A terminated user's account must stay disabled until the period ends or the user returns.
+        // A leaver's account must stay disabled until the period ends or the user returns.
+        // `disabled_at` is the start of the disabled span that lasts until then, if there is one.
         let leaver = sessions.leavers().find(principal).filter(|leaver| leaver.left_at < end);
         let returned_at = leaver.and_then(|leaver| leaver.returned);
         let absent_until = returned_at.unwrap_or(end).min(end);

@@ -12,14 +12,17 @@ use crate::text::{StringInterner, join_commas};
 /// The most runs that one report counts, so that no sum overflows.
 const RUNS_MAX: i64 = i32::MAX as i64;
 
-/// Returns the alerts that were open in the period.
+/// Replays the control plane's `events`, and returns one row for each alert that was open at some
+/// time in the audit period.
 pub(super) fn alert_rows(
     events: &[TimedEvent],
     settings: &PeriodSettings,
     names: &mut StringInterner,
 ) -> Vec<AlertRow> {
+    // Each alert's row, with the principals that are involved in it.
     let mut alerts: Vec<(AlertRow, BTreeSet<String>)> = Vec::new();
-    // A restored log uses a number again, so a number identifies an alert only while it is open.
+    // The position in `alerts` of each open alert, by its number. A log that was restored from a
+    // backup uses numbers again, so a number identifies an alert only while it is open.
     let mut open_indexes: BTreeMap<i64, usize> = BTreeMap::new();
 
     for event in events.iter().filter(|event| event.body.kind.starts_with("alert_")) {
@@ -71,8 +74,11 @@ fn new_alert_row(event: &TimedEvent, payload: &Value, names: &mut StringInterner
     }
 }
 
-/// Returns each day on which a detection rule succeeded, and each other full day after the first
-/// report of detection runs.
+/// Returns how often the detection rules, which scan the audit log, ran and failed on each day of
+/// the audit period.
+///
+/// A day without runs gets a row too if runs were expected, so that a test can report it. They are
+/// expected on each full day after the first `detections_ran` event.
 pub(super) fn detection_days(
     events: &[TimedEvent],
     settings: &PeriodSettings,

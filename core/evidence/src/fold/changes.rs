@@ -10,7 +10,8 @@ use crate::moment::Moment;
 use crate::tables::{AccountChange, PeriodSettings, RefusedCommand, RuleChange};
 use crate::text::{StringInterner, join_commas};
 
-/// Returns the account and configuration changes in the period.
+/// Replays the control plane's `events`, and returns the rows for the changes in the audit period:
+/// first those to accounts, then those to the configuration.
 pub(super) fn change_rows(
     events: &[TimedEvent],
     settings: &PeriodSettings,
@@ -25,7 +26,8 @@ pub(super) fn change_rows(
         let kind = event.body.kind.as_str();
         let payload = event.payload();
 
-        // A command logs the use of an approval before its change, with the same time and actor.
+        // A change's event does not name its approval. But one command logs both the use of the
+        // approval and then the change, with the same time and actor, so those link the two.
         let command = (event.at, event.body.actor.as_str());
         if let Some(approval_id) = approval_used_for_change(kind, &payload) {
             approval_by_command.insert(command, approval_id.to_owned());

@@ -104,7 +104,8 @@ impl DailyHistory<'_, '_> {
         results
     }
 
-    /// Narrows the tables of the whole period to those of a pack that covers only `day`.
+    /// Narrows the `tables` of the whole audit period to what they would be if the period were only
+    /// `day`, so that the compliance tests can run on that day alone.
     fn tables_for_day(
         &self,
         tables: &PopulationTables,

@@ -167,8 +167,11 @@ impl<'s> RecordFold<'s> {
         }
     }
 
-    /// Consumes the next line of the pack's records: adds its hash to the Merkle tree, and its
-    /// record to the tables.
+    /// Consumes the next line of an evidence export's records: adds its hash to the Merkle tree,
+    /// and its record to the tables.
+    ///
+    /// A line holds a `Whole` record, a redacted (`Partial`) one, or only the root of a subtree of
+    /// 2^`level` omitted records (`Elsewhere`). Lines must arrive in the order of the audit log.
     pub(crate) fn push(&mut self, line: impl Into<HashedLine>) -> Result<(), FoldError> {
         /// The level of a single record in the Merkle tree.
         const LEAF_LEVEL: u32 = 0;
@@ -184,7 +187,8 @@ impl<'s> RecordFold<'s> {
             RecordLine::Partial { record: bytes, .. } => {
                 (LEAF_LEVEL, Some(self.accept_redacted_record(index, &bytes)?))
             }
-            // Only records before the first checkpoint may be replaced by the root of a subtree.
+            // The export must be complete from its first checkpoint (`start_index`) on, so only
+            // earlier records may be omitted.
             RecordLine::Elsewhere { level, .. } if index < self.start_index => (level, None),
             RecordLine::Elsewhere { .. } => return Err(FoldError::Hidden(index)),
         };
@@ -330,7 +334,9 @@ impl<'s> RecordFold<'s> {
         }
     }
 
-    /// Builds the tables from all the records that were consumed.
+    /// Builds the tables of the audit period, on which the compliance tests run, from all the audit
+    /// records that were consumed. `events` are the control plane's administrative events among
+    /// them.
     pub(crate) fn finish(self) -> FoldOutput {
         let Self { options, mut events, mut names, statements, mut sessions, streams, .. } = self;
         let mut failed_logins = self.failed_logins;
@@ -389,17 +395,20 @@ impl<'s> RecordFold<'s> {
         // Only FedRAMP requires the result of each test for each day.
         let mut days = Vec::new();
         if options.framework == Framework::Fedramp {
-            let past =
+            let history =
                 days::DailyHistory { accounts: histories, sessions, streams: &streams, edges };
-            days = past.daily_results(&tables, &mut names);
+            days = history.daily_results(&tables, &mut names);
         }
 
-        // A database that has no connection counter is not also reported as uncounted.
+        // Connections that bypass Writ are found with each database's own connection counter (its
+        // "census"). Report the databases that have none, and separately those whose counter was
+        // not read at the end of the period.
         let without_census = servers::databases_without_census(&events, settings.period_start);
-        let unread = servers.databases_without_final_reading(&tables.sessions, settings.period_end);
+        let without_final_reading =
+            servers.databases_without_final_reading(&tables.sessions, settings.period_end);
 
         FoldOutput {
-            uncounted_databases: &unread - &without_census,
+            uncounted_databases: &without_final_reading - &without_census,
             without_census,
             tables,
             days,

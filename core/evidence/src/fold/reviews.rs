@@ -53,7 +53,9 @@ impl TrackedItem {
     }
 }
 
-/// Returns the memberships whose review was open in the period.
+/// Replays `events` and returns a row for each review item that was not closed before the period.
+///
+/// An access review has one item for each group membership that a reviewer must decide on.
 pub(super) fn review_item_rows(
     events: &[TimedEvent],
     settings: &PeriodSettings,
@@ -64,7 +66,8 @@ pub(super) fn review_item_rows(
     for event in events {
         match event.body.kind.as_str() {
             // Leaving the group or being disabled closes an item, unless that change is undone
-            // before the next review starts.
+            // before the next review starts. The changes that still hold now therefore close their
+            // items.
             "review_started" => {
                 for item in &mut items {
                     item.make_changes_final();

@@ -173,8 +173,8 @@ impl ServerFold {
     }
 }
 
-/// Returns the names of the databases whose engine has no connection counter for each database,
-/// except those that were removed before `start`.
+/// Returns the names of the databases whose engine keeps no census, which is a count of the
+/// connections to each database. Databases that were removed before `start` are left out.
 pub(super) fn databases_without_census(events: &[TimedEvent], start: Moment) -> BTreeSet<String> {
     // Both sets hold pairs of a name and an environment.
     let mut uncounted = BTreeSet::new();
@@ -195,7 +195,8 @@ pub(super) fn databases_without_census(events: &[TimedEvent], start: Moment) -> 
             }
             all_databases.insert((name, environment));
         } else if event.body.kind == "database_removed" && event.at < start {
-            // A removal has the environment only if another environment already had the name.
+            // A removal identifies its database as `environment/name`, or as `name` alone if no
+            // other environment had that name. A bare name therefore matches only if it is unique.
             let removed = json_str_at(&event.payload(), "/name").to_owned();
             let namesake_count = all_databases.iter().filter(|(name, _)| *name == removed).count();
             uncounted.retain(|(name, environment)| {
@@ -220,8 +221,11 @@ impl ServerReadings {
         self.databases.first().map_or("", |(name, _)| name)
     }
 
-    /// Computes bounds on the number of direct connections at each reading. Splits them into
-    /// segments wherever the counter was reset or an edge process died.
+    /// Computes, at each reading of the server's connection counter, a lower and an upper bound on
+    /// the direct connections, which are those that no edge proxy opened.
+    ///
+    /// Counts cannot be compared across a reset of the counter or the death of an edge process, so
+    /// the bounds are returned in segments that end at such events.
     fn split_at_counter_resets(&self) -> Vec<Vec<BypassBounds>> {
         let mut by_process: BTreeMap<&ProcessId, Vec<&CounterReading>> = BTreeMap::new();
         for reading in &self.readings {
@@ -255,6 +259,8 @@ impl ServerReadings {
             previous = Some(reading);
         }
 
+        // Within a segment the number of direct connections never decreases, so each bound also
+        // limits its neighbors.
         for segment in &mut segments {
             tighten_bypass_bounds(segment);
         }
@@ -355,8 +361,11 @@ fn tighten_bypass_bounds(segment: &mut [BypassBounds]) {
     }
 }
 
-/// Compares the connections that a server counted between `from` and `to` with those that the edges
-/// opened. Each of `segments` has the bounds on direct connections between two counter resets.
+/// Returns the row that compares the connections that a server counted on one day, between `from`
+/// and `to`, with those that the edge proxies opened. The row has no counts if the readings of the
+/// server's counter do not cover the day, or if the counter was reset during it.
+///
+/// Each of `segments` has the readings between two resets, in order of time.
 fn reconcile_daily_connections(
     segments: &[Vec<BypassBounds>],
     from: Moment,
@@ -364,7 +373,7 @@ fn reconcile_daily_connections(
     database: crate::text::SharedStr,
     day: crate::text::SharedStr,
 ) -> ServerDay {
-    let unknown = ServerDay {
+    let row_without_counts = ServerDay {
         database,
         day,
         counted_by_server: None,
@@ -373,9 +382,14 @@ fn reconcile_daily_connections(
         counter_reset: None,
     };
 
-    // Use the first reading after each end of the day, or else the last reading.
-    let Some((begin_segment, begin)) = first_bounds_from(segments, from) else { return unknown };
-    let Some((end_segment, end)) = first_bounds_from(segments, to) else { return unknown };
+    // The counter is not read exactly at midnight, so each end of the day uses the first reading at
+    // or after it, or else the last reading.
+    let Some((begin_segment, begin)) = first_bounds_from(segments, from) else {
+        return row_without_counts;
+    };
+    let Some((end_segment, end)) = first_bounds_from(segments, to) else {
+        return row_without_counts;
+    };
 
     // The counts are unknown unless the readings cover the whole day, within a tolerance.
     let is_first_reading = segments.iter().flatten().all(|bounds| bounds.at >= begin.at);
@@ -383,22 +397,27 @@ fn reconcile_daily_connections(
     let ends_early = end.at < to.plus_micros(-PRESUMED_DEAD_AFTER_US);
     let begins_after_day = begin.at >= to;
     if begins_late || ends_early || begins_after_day {
-        return unknown;
+        return row_without_counts;
     }
 
     // Counts from different segments cannot be compared.
     if begin_segment != end_segment {
-        return ServerDay { counter_reset: Some(true), ..unknown };
+        return ServerDay { counter_reset: Some(true), ..row_without_counts };
     }
-    with_counts_between(unknown, begin, end)
+    with_counts_between(row_without_counts, begin, end)
 }
 
 /// Fills in the connection counts of `row` from two readings with no counter reset between them.
+///
+/// A connection that the server counted and no edge proxy opened is a direct one. Each reading
+/// gives only a lower and an upper bound on the direct connections so far.
 fn with_counts_between(row: ServerDay, begin: BypassBounds, end: BypassBounds) -> ServerDay {
     let counted = end.server_count - begin.server_count;
     let row = ServerDay { counted_by_server: Some(counted), ..row };
 
-    // Contradictory bounds indicate a pooler between the edges and the server.
+    // A pooler between the edges and the server can make the bounds contradict each other. They are
+    // useless then, so the row gets the edges' own count. If the server counted fewer connections
+    // than that, the pooler explains it. Otherwise `counter_reset` stays unknown.
     let is_contradictory = begin.lower > begin.upper_bound || end.lower > end.upper_bound;
     if is_contradictory {
         let opened = end.opened_count - begin.opened_count;
@@ -407,14 +426,14 @@ fn with_counts_between(row: ServerDay, begin: BypassBounds, end: BypassBounds) -
         return ServerDay { opened_by_edges: Some(opened), counter_reset, ..row };
     }
 
-    // Only connections that certainly bypassed the edges count as direct. Those that may have done
-    // so are attributed to the edges, and reported as uncertain.
-    let bypassed_min = (end.lower - begin.upper_bound).max(0);
-    let bypassed_max = end.upper_bound - begin.lower;
-    let opened = counted - bypassed_min;
+    // Only the connections that were certainly direct are deducted from the server's count. Those
+    // that may have been direct are attributed to the edges, and reported as uncertain.
+    let direct_min = (end.lower - begin.upper_bound).max(0);
+    let direct_max = end.upper_bound - begin.lower;
+    let opened = counted - direct_min;
     ServerDay {
         opened_by_edges: Some(opened),
-        uncertain: (bypassed_max - bypassed_min).clamp(0, opened),
+        uncertain: (direct_max - direct_min).clamp(0, opened),
         counter_reset: Some(false),
         ..row
     }

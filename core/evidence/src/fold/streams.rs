@@ -94,6 +94,9 @@ impl StreamFold {
 
     /// Returns one row per stream of records, and one per edge that has no stream. If `is_day` is
     /// true, `settings` covers a single day, and only the records of that day are counted.
+    ///
+    /// A stream is the numbered sequence of audit records that one source, such as an edge proxy,
+    /// writes. Its row shows whether records were lost.
     pub(super) fn stream_rows(
         &self,
         edges: &BTreeMap<String, Edge>,

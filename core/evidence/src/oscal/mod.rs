@@ -76,14 +76,16 @@ struct DocumentBuilder<'e> {
     namespace: NameUuid,
 }
 
-/// Writes the OSCAL document `name` as JSON. `files` lists the files already in the pack.
+/// Writes the document `name` as JSON in OSCAL, which is NIST's format for compliance data. `files`
+/// lists the files that are already in the evidence pack.
 pub(crate) fn write_document(
     evidence: &Evidence,
     files: &[ManifestEntry],
     name: &str,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    // All UUIDs derive from the identity of the export, so a verifier computes the same ones.
+    // A verifier generates the document again and compares it, so its UUIDs cannot be random. They
+    // all derive from a namespace that identifies this export.
     let checkpoint = &evidence.checkpoints.last.content;
     let options = &evidence.options;
     let export_identity = format!(
@@ -227,7 +229,8 @@ impl DocumentBuilder<'_> {
         })
     }
 
-    /// Builds the assessment results: one result for the period, and the files that support it.
+    /// Builds the OSCAL document of assessment results. It has one result for the period, with an
+    /// observation for each test and the findings for each control, and lists the evidence files.
     fn assessment_results(&self) -> Value {
         let evidence = self.evidence;
         let start = evidence.options.settings.period_start;
@@ -362,7 +365,8 @@ impl DocumentBuilder<'_> {
         })
     }
 
-    /// Returns one finding for each objective of a control, or none if its tests give no verdict.
+    /// Returns one OSCAL finding for each objective of a compliance control. A finding states
+    /// whether the objective is met, so there are none if the control's tests give no verdict.
     fn control_findings(&self, control: &Control) -> Vec<Value> {
         let Some(status) = self.objective_status(control) else { return Vec::new() };
 

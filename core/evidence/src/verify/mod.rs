@@ -91,7 +91,10 @@ impl VerificationReport {
     }
 }
 
-/// Verifies a pack. Returns an error only for I/O failures; invalid content produces findings.
+/// Verifies an evidence pack, which has audit records, the reports generated from them, and a
+/// manifest that lists those files.
+///
+/// Invalid content is recorded as a failure in the returned report. Only I/O failures are errors.
 pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<VerificationReport> {
     let mut report = VerificationReport::default();
 
@@ -107,7 +110,8 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
     check_manifest_content(&manifest, &manifest_text, &mut report);
     check_file_hashes(files, &manifest.files, &mut report)?;
 
-    // The records must match the signed checkpoints.
+    // The records must match the checkpoints, which are signed states of the audit log. Reading the
+    // records also rebuilds the evidence from which the exporter generated its reports.
     let checkpoints = match manifest.decode_checkpoints() {
         Ok(checkpoints) => checkpoints,
         Err(error) => {
@@ -338,7 +342,8 @@ fn send_record_batches(
     result
 }
 
-/// Builds the evidence from the records, and checks it against what the auditor trusts.
+/// Rebuilds the evidence from the audit records of a pack, and checks it against the keys,
+/// witnesses and anchors that the auditor trusts. A checkpoint is a signed state of the log.
 ///
 /// Failures are added to `report`. Returns `None` if the records are unreadable.
 fn fold_and_verify_records(
@@ -348,7 +353,8 @@ fn fold_and_verify_records(
     trusted: &TrustRoots<'_>,
     report: &mut VerificationReport,
 ) -> Option<Evidence> {
-    // An anchor is an earlier state of the log. The fold keeps the Merkle root at each one's size.
+    // An anchor is a state of the log that the auditor recorded earlier. To compare it below, the
+    // pass over the records must keep the Merkle root that the log had at that size.
     let anchor_sizes = trusted.anchors.iter().map(|anchor| anchor.records).collect();
     let mut fold = RecordFold::new(&manifest.setup, checkpoints, anchor_sizes);
     if let Err(error) = feed_records_to_fold(files, &mut fold) {

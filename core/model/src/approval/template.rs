@@ -111,7 +111,8 @@ fn validate_name_syntax(name: &str) -> Result<(), TemplateError> {
 }
 
 impl Template {
-    /// Checks the names and the limits. The error says what to correct.
+    /// Checks the names and the limits of a template, which is a statement with parameters that is
+    /// approved once and can then be run repeatedly. The error says what to correct.
     pub fn validate(&self) -> Result<(), TemplateError> {
         validate_name_syntax(&self.name)?;
         for parameter in &self.parameters {

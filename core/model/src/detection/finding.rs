@@ -132,9 +132,10 @@ impl<'r> FindingCollector<'r> {
             .map_or(Ok(()), |name| Err(MissingColumnError(name.to_owned())))
     }
 
-    /// Adds a row of the rule's result, from time `at`.
+    /// Adds one row of a detection rule's query result as a finding at time `at`. Rows with equal
+    /// values in the rule's key columns are merged into one finding.
     ///
-    /// `value` returns the text of a column, or `None` if it is NULL or missing.
+    /// `value` returns the text of the named column, or `None` if it is NULL or missing.
     pub fn add_row<'v>(&mut self, at: Timestamp, value: impl Fn(&str) -> Option<&'v str>) {
         self.row_count += 1;
 

@@ -251,16 +251,21 @@ fn parse_duration(
     })
 }
 
-/// Splits a rule's query at the variables outside quotes. Removes the comments and the final
-/// semicolon.
+/// Splits the SQL of a detection rule into plain text and the variables that limit a run to new
+/// records. Comments and the final semicolon are removed.
+///
+/// Fails if the text has a second statement, or does not use all the variables.
 fn split_query(text: &str) -> Result<Vec<QueryPart>, String> {
     let mut parts = Vec::new();
     let mut sql_since_variable = String::new();
     let mut unread = text;
     let mut saw_semicolon = false;
 
+    // Each iteration consumes one token: a comment, a semicolon, a variable, quoted text or a
+    // single character.
     while let Some(next_char) = unread.chars().next() {
         let token_length = if let Some((length, whitespace)) = match_comment(unread)? {
+            // Whitespace replaces the comment, so that the tokens around it stay separate.
             sql_since_variable.push(whitespace);
             length
         } else if next_char == ';' {

@@ -18,8 +18,11 @@ pub struct CatalogListing {
 }
 
 impl CatalogListing {
-    /// Returns each object as its identity, its name, the identity of its table, `t` for code and `f` otherwise, a
-    /// short description, and a digest of the rest of its definition. MySQL identifies an object only by its name.
+    /// Lists the server's tables, columns and other objects, so that two listings can be compared.
+    ///
+    /// Each entry is `[identity, name, identity of its table, is code, description, digest]`. MySQL
+    /// identifies an object only by its name, so the first two are equal. "Is code" is `t` or `f`,
+    /// and the digest covers the rest of the definition.
     #[must_use]
     pub fn objects(&self) -> Vec<[String; 6]> {
         // The number of leading values in a row that are the object's name.
@@ -61,6 +64,8 @@ impl CatalogListing {
                     continue;
                 }
 
+                // An object can have several rows, such as one for each column of an index. The
+                // first row creates its entry, and every row is added to its digest.
                 let Some((path, details)) = row.split_at_checked(name_length) else { continue };
                 let name = format!("{kind} {}", path.join("."));
                 let object = objects

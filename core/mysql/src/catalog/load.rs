@@ -268,7 +268,8 @@ impl MysqlTable {
         // The rows of one key are consecutive, so a new name starts a new key.
         let starts_key = self.foreign_keys.last().is_none_or(|key| key.name != *name);
         if starts_key {
-            // The row with its actions can be missing if the key is new, so assume all of them.
+            // A separate query reads the key's ON DELETE and ON UPDATE actions, and can miss a key
+            // that was just created. Until its row is read, assume that the key has every action.
             self.foreign_keys.push(ForeignKey {
                 name: name.clone(),
                 columns: Vec::new(),
@@ -390,8 +391,11 @@ impl MysqlTable {
 }
 
 impl MysqlCatalog {
-    /// Builds a catalog from the row of [`SERVER_QUERY`], the rows of [`catalog_queries`], and those of
-    /// [`ROW_ESTIMATES_QUERY`]. Tables and columns keep the numbers that they have in `before`.
+    /// Builds a catalog from the results of [`SERVER_QUERY`], [`catalog_queries`] and
+    /// [`ROW_ESTIMATES_QUERY`]. Returns `None` if the `server` row is malformed.
+    ///
+    /// MySQL has no numeric identifiers for tables and columns, so the catalog assigns its own.
+    /// Those that exist in `before`, the previous catalog, keep their numbers.
     #[must_use]
     pub fn from_rows(
         server: &TextRow,
@@ -421,6 +425,7 @@ impl MysqlCatalog {
         };
 
         // Tables and columns come first, because the other definitions refer to them.
+        // `for_each_row` passes each row to the table that the row names.
         for row in tables {
             catalog.add_table(row, before);
         }
@@ -465,11 +470,15 @@ impl MysqlCatalog {
     }
 
     /// Adds a table, still without columns, from a row of `information_schema.tables`.
+    ///
+    /// MySQL has no numeric identifier for a table, so the catalog assigns one, called its OID.
+    /// `old_catalog` is the previous catalog of the same server.
     fn add_table(&mut self, row: &TextRow, old_catalog: Option<&Self>) {
         let [schema, name, kind, engine] = row.as_slice() else { return };
 
-        // The shared code takes these for PostgreSQL's own schemas, and would not classify their
-        // columns.
+        // The code that classifies sensitive columns is shared with PostgreSQL, and skips schemas
+        // with these names as system schemas. Their tables would stay unclassified, so they are
+        // left out of the catalog.
         let is_reserved_schema =
             ["pg_catalog", "pg_temp", "pg_toast"].iter().any(|prefix| schema.starts_with(prefix));
         if is_reserved_schema || kind == "TEMPORARY" {
@@ -515,17 +524,19 @@ impl MysqlCatalog {
         }
     }
 
-    /// Derives `children` and `shared` from the complete tables. `shared` is the catalog in the
-    /// form that classification and policy use.
+    /// Fills in two fields that derive from the tables, once all of those are loaded.
+    ///
+    /// `children` maps each table to the tables whose foreign keys refer to it. `shared` is the
+    /// catalog in the engine-independent form that classification and policy use.
     fn build_lookups(&mut self) {
         let mut relations = Vec::new();
-        let mut code = ImplicitCode::default();
+        let mut keys_and_dependencies = ImplicitCode::default();
         let mut children = std::mem::take(&mut self.children);
 
         for table in self.tables.values().flat_map(|tables| tables.values()) {
             relations.push(table.to_relation());
-            code.dependencies.extend(table.column_dependencies());
-            code.keys.extend(table.primary_key_constraint());
+            keys_and_dependencies.dependencies.extend(table.column_dependencies());
+            keys_and_dependencies.keys.extend(table.primary_key_constraint());
 
             for key in &table.foreign_keys {
                 let (parent_schema, parent_name) = &key.parent;
@@ -538,13 +549,13 @@ impl MysqlCatalog {
                     children_of_parent.push(child);
                 }
 
-                code.keys.push(table.foreign_key_constraint(key, parent));
+                keys_and_dependencies.keys.push(table.foreign_key_constraint(key, parent));
             }
         }
 
         self.children = children;
         let functions = Vec::new();
         let shared = Catalog::new(self.version.number, relations, functions);
-        self.shared = Arc::new(shared.with_implicit_code(code));
+        self.shared = Arc::new(shared.with_implicit_code(keys_and_dependencies));
     }
 }

@@ -111,7 +111,10 @@ pub struct MysqlOutcome {
 }
 
 impl MysqlRequest<'_> {
-    /// Analyzes and decides a statement. `evaluate` returns the result of [`Self::evaluate_policy`], perhaps from a cache.
+    /// Analyzes the SQL in `text`, and decides whether it may run.
+    ///
+    /// Policy decides first: `evaluate` returns the result of [`Self::evaluate_policy`], perhaps
+    /// from a cache. Built-in checks can then refuse a statement that policy did not deny.
     pub fn decide(
         &self,
         text: &[u8],
@@ -120,10 +123,12 @@ impl MysqlRequest<'_> {
         let analysis = self.analyze_for_policy(text);
         let mut decision = evaluate(&analysis.facts);
 
-        // A denial by policy stands. Otherwise, the first built-in refusal that applies replaces
-        // the decision.
+        // Some masks replace every value of a column with one constant. Filtering or computing on
+        // such a column would give a plausible but wrong answer, so it must be enabled explicitly.
         let forbidden_computation =
             analysis.computed_on.iter().find(|column| !self.masks.may_compute_on_mask(column));
+
+        // A denial by policy stands. Otherwise the first built-in refusal that applies is used.
         let mut error_code = sqlstate::REFUSED;
         if matches!(decision.verdict, Verdict::Deny(_)) {
             error_code = self.refine_denial(&analysis.facts, Arc::make_mut(&mut decision));
@@ -131,13 +136,15 @@ impl MysqlRequest<'_> {
             error_code = refusal_code;
             decision = Arc::new(refusal);
         } else if analysis.is_unmaskable {
-            // E3: policy can permit opaque statements, but not a leak.
+            // The statement could show the real values of masked columns, which no policy can
+            // permit (E3).
             Arc::make_mut(&mut decision).verdict = Verdict::Deny(unmaskable_denial());
         } else if let Some(column) = forbidden_computation {
-            // Computing on a constant mask would give a plausible but wrong answer.
             decision = Arc::new(computation_refusal(column, self.policy.subject.epoch));
         }
 
+        // A deployment's statement can still be held for approval. `data_check` is then an optional
+        // query that tells whether the data that it would drop exists.
         let data_check = self.apply_deployment_guard(&analysis, &mut decision);
         MysqlOutcome { analysis, decision, sqlstate: error_code, data_check }
     }
@@ -158,11 +165,13 @@ impl MysqlRequest<'_> {
         analysis
     }
 
-    /// Returns the SQLSTATE and the refusal of a statement that no policy can permit (E11).
+    /// Applies the built-in checks that no policy can override (E11). Returns the SQLSTATE and the
+    /// denial of the first check that fails, or `None` if the statement passes all of them.
     fn refuse_rare_sql(&self, analysis: &StatementAnalysis) -> Option<(SqlState, Decision)> {
         let epoch = self.policy.subject.epoch;
 
-        // Nobody may run a masked statement whose rewrite failed its check.
+        // SQL that was rewritten to mask columns is analyzed a second time. A fault found there
+        // could leak real values, so nobody may run the statement.
         if let Some(fault) = &analysis.rewrite_fault {
             let denial = rare_sql::rewrite_check_denial(fault);
             return Some((sqlstate::REFUSED, builtin_denial(REWRITE_CHECK_RULE, denial, epoch)));
@@ -174,6 +183,7 @@ impl MysqlRequest<'_> {
             return None;
         }
 
+        // Nothing is known about a table that the catalog lacks, so it is reported as undefined.
         if let Some(name) = rare_sql::unresolved_relation(&analysis.facts) {
             let denial = unknown_table_denial(name);
             return Some((sqlstate::UNDEFINED_TABLE, builtin_denial(RARE_SQL_RULE, denial, epoch)));
@@ -195,33 +205,39 @@ impl MysqlRequest<'_> {
         None
     }
 
-    /// Holds a deployment's statement if it has effects that the request does not name.
+    /// Changes `decision` from allowed to held for approval if the statement belongs to a
+    /// deployment, and has effects that the deployment's request did not name, such as dropping a
+    /// table.
     ///
-    /// If it is held only because it may destroy data, returns a query that tells whether that data
-    /// exists.
+    /// If it is held only because it drops data, returns a query that tells whether that data
+    /// exists. Returns `None` in every other case.
     fn apply_deployment_guard(
         &self,
         analysis: &StatementAnalysis,
         decision: &mut Arc<Decision>,
     ) -> Option<String> {
-        let terms = self.policy.context.deployment()?;
+        let deployment = self.policy.context.deployment()?;
         if decision.verdict != Verdict::Allow {
             return None;
         }
 
+        // Collect the tables and columns that the statement discards without permission.
         let mut unapproved_discards = Vec::new();
         for data in &analysis.discards {
-            if !terms.allowance.allows_drop(&data.schema, &data.table, data.column.as_deref()) {
+            if !deployment.allowance.allows_drop(&data.schema, &data.table, data.column.as_deref())
+            {
                 unapproved_discards.push(data);
             }
         }
 
-        let may_grant = terms.allowance.may_grant;
+        // The decision stays the same if there are no unapproved effects.
+        let may_grant = deployment.allowance.may_grant;
         let effects = unapproved_effects(&analysis.facts, &unapproved_discards, may_grant);
-        let guarded = hold_unapproved_effects(terms, effects, Decision::clone(decision));
+        let guarded = hold_unapproved_effects(deployment, effects, Decision::clone(decision));
         *decision = Arc::new(guarded);
 
-        // Dropping an empty table or column destroys nothing, and needs no approval.
+        // Dropping an empty table or column destroys nothing, and needs no approval. If the drop is
+        // the only reason for the hold, the caller can run the query to find that out.
         let is_held_only_for_drop =
             matches!(decision.rules.as_slice(), [rule] if rule.as_str() == DROP_RULE);
         if !is_held_only_for_drop {
@@ -282,7 +298,10 @@ impl MysqlRequest<'_> {
         })
     }
 
-    /// Words the refusal of an opaque statement as MySQL's tools expect it, and returns its SQLSTATE.
+    /// Improves the message of a denial in `decision`, and returns the SQLSTATE to send with it.
+    ///
+    /// A statement is opaque if the analysis could not determine what it does. If the cause is a
+    /// syntax error or an unknown table, the client gets the SQLSTATE that MySQL's tools expect.
     fn refine_denial(&self, facts: &StatementFacts, decision: &mut Decision) -> SqlState {
         // A principal that acts for itself is told how to ask for approval of an untrusted call.
         let acts_for_itself = self.policy.subject.actor.chain.is_empty();
@@ -307,7 +326,8 @@ impl MysqlRequest<'_> {
                 *denial = unknown_table_denial(name);
                 sqlstate::UNDEFINED_TABLE
             }
-            // No choice of columns helps with a plan, or with the server's own tables.
+            // The statement could not be masked. Selecting other columns does not help with EXPLAIN
+            // or with the server's own tables, so the advice is replaced.
             (Some(OpaqueReason::Rewrite(_)), Verdict::Deny(denial))
                 if is_plan || uses_only_server_tables =>
             {

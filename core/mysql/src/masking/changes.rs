@@ -24,9 +24,12 @@ pub(super) fn changes_masked_rows(facts: &StatementFacts, masks: &ColumnMasks) -
 }
 
 impl StatementMasker<'_, '_> {
-    /// Checks a change to the rows of `target`, which has the masked columns `masks`.
+    /// Checks an INSERT, REPLACE, UPDATE or DELETE on `target`, a table with masked columns.
+    /// `masks` has those columns.
     ///
-    /// Fails if the change would reveal masked values in a way that policy cannot approve.
+    /// The server changes the real rows, so the statement must not depend on the masked values.
+    /// Fails if it would reveal them. Lesser leaks are added to `self.approvable`, for policy to
+    /// approve.
     pub(super) fn check_change(
         &mut self,
         target: &UsedTable<'_>,
@@ -39,29 +42,37 @@ impl StatementMasker<'_, '_> {
         }
 
         self.check_names_no_masked_column(target, masks)?;
+        // A client could insert a mask that it read earlier, so record the masks of the filled
+        // columns.
         self.collect_insertable_masks(target, masks);
 
-        // The violation of a constraint can reveal a masked value, so that needs an approval.
+        // Whether a constraint is violated can confirm a guess about a masked value. Each
+        // constraint that could be used in this way (an oracle) needs an approval.
         let is_insert = change.verb == ChangeVerb::Insert;
         let assigned = analyzer.columns_at(target, &change.assigned);
         let constraints = revealing_constraints(target.table, masks, &assigned, is_insert);
         self.approvable.extend(constraints.map(OpaqueReason::Oracle));
 
-        // Only UPDATE and DELETE scan the existing rows.
+        // UPDATE and DELETE scan the existing rows, and the order of that scan can reveal how the
+        // masked values sort. An INSERT scans nothing.
         if is_insert {
             return Ok(());
         }
         self.hide_order_of_changed_rows(target, masks, change)
     }
 
-    /// Fails if any token of a change could name a masked column of `target`. An assignment counts
-    /// too, because `Changed: 0` would confirm a guess.
+    /// Fails if a statement that changes `target` could name one of its masked columns, which are
+    /// the keys of `masks`. The server would use the real value there.
+    ///
+    /// Even an assignment is refused, because the reply `Changed: 0` would confirm a guessed value.
     fn check_names_no_masked_column(
         &self,
         target: &UsedTable<'_>,
         masks: &TableMasks,
     ) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
+        // Two kinds of token read no column: the name of a table, and a name in the column list of
+        // an INSERT.
         let table_name_tokens: BTreeSet<usize> =
             analyzer.tables.iter().flat_map(|used| used.reference.name.tokens.clone()).collect();
         let may_name_column = |at: &usize| {
@@ -69,7 +80,8 @@ impl StatementMasker<'_, '_> {
                 && analyzer.scan.place(*at).clause != Clause::InsertColumns
         };
 
-        // No qualifier and no alias is trusted here.
+        // To be safe, any other name counts as a column of `target`, whatever its qualifier is.
+        // `target.columns` adds the columns that are read without being named, as by `*`.
         let positions = (0..analyzer.tokens.len()).filter(may_name_column);
         let names = positions.filter_map(|at| possible_column(analyzer.tokens, at));
         let named_columns = names.flat_map(|name| columns_named(target.table, name));
@@ -82,7 +94,11 @@ impl StatementMasker<'_, '_> {
         Ok(())
     }
 
-    /// Keeps an UPDATE or a DELETE from changing rows in the order of an index on masked columns.
+    /// Keeps an UPDATE or a DELETE from changing rows in the order of an index on masked columns,
+    /// because that order reveals how the real values sort.
+    ///
+    /// Adds an `IGNORE INDEX` hint where the syntax allows one, and otherwise asks for an approval.
+    /// Fails if the statement could observe the order directly.
     fn hide_order_of_changed_rows(
         &mut self,
         target: &UsedTable<'_>,
@@ -99,7 +115,8 @@ impl StatementMasker<'_, '_> {
             return Ok(());
         }
 
-        // Limits, variables, warnings and errors all show the order in which the rows are changed.
+        // LIMIT changes only the first rows, and `:=` can number the rows in a variable. Both show
+        // the order directly, unless only one row is changed.
         let shows_order =
             (0..tokens.len()).any(|at| tokens.keyword(at) == "limit" || tokens.is_symbol(at, b':'));
         if shows_order && !analyzer.changes_one_row {
@@ -195,8 +212,11 @@ impl StatementMasker<'_, '_> {
     }
 }
 
-/// Returns the constraints and generated columns that combine a written value with masked ones,
-/// each as `name of schema.table`. `assigned` has the columns whose values the change replaces.
+/// Returns the constraints and generated columns through which a write could test masked values,
+/// each as `name of schema.table`. They combine a written value with a masked one, so an error
+/// tells the client something about the real value.
+///
+/// `assigned` has the columns whose values the statement replaces. `masks` has the masked columns.
 fn revealing_constraints<'t>(
     table: &'t MysqlTable,
     masks: &'t TableMasks,

@@ -68,6 +68,10 @@ impl ComputationSearch {
 
 impl RowComparisons {
     /// Finds the clauses that compare rows without naming their columns, such as `DISTINCT`.
+    ///
+    /// A search for a column's name cannot find such uses, so they are collected once for the whole
+    /// statement. `distinct_queries` has the number of each query that compares its selected
+    /// values.
     fn of_statement(StatementAnalyzer { tokens, scan, .. }: &StatementAnalyzer<'_>) -> Self {
         let mut comparisons = Self::default();
         for at in scan.start..tokens.len() {
@@ -85,6 +89,8 @@ impl RowComparisons {
                 (Clause::GroupBy, _) if tokens.kind(at) == TokenKind::Number => {
                     comparisons.distinct_queries.insert(query);
                 }
+                // `SELECT DISTINCT *` compares every column. DISTINCT precedes the `*`, so it has
+                // already been recorded.
                 (Clause::SelectList, _) if is_wildcard(tokens, at) => {
                     let is_distinct = comparisons.distinct_queries.contains(&query);
                     comparisons.has_distinct_wildcard |= is_distinct;
@@ -106,8 +112,9 @@ impl RowComparisons {
 }
 
 impl StatementMasker<'_, '_> {
-    /// Returns the columns with a constant mask that the statement filters, joins, groups or
-    /// computes on. Such a computation would give a plausible but wrong answer.
+    /// Returns the masked columns that the statement filters, joins, groups or computes on, if
+    /// their mask replaces every value with one constant. The server would compute on that
+    /// constant, and give a plausible but wrong answer.
     pub(super) fn computed_columns(&self) -> Vec<ColumnRef> {
         let mut computed = BTreeSet::new();
         let mut search = ComputationSearch {
@@ -117,13 +124,14 @@ impl StatementMasker<'_, '_> {
         };
 
         for used in &self.analyzer.tables {
-            // The target of a change is not replaced, so no mask is computed for it.
+            // A table that the statement changes keeps its real values, so it has no constants.
             if used.is_target {
                 continue;
             }
             let Some(masks) = self.masks_of(used.table) else { continue };
 
-            // This cache is valid for only one table reference.
+            // This cache says which lists of the statement contain the current table's primary key,
+            // so it must be emptied for each table.
             search.lists_with_key.clear();
 
             for column in &used.table.columns {
@@ -146,10 +154,11 @@ impl StatementMasker<'_, '_> {
         computed.into_iter().collect()
     }
 
-    /// Returns true if the statement may compute on `column` of the table reference `used`.
-    /// A search that exceeds its limits also returns true.
+    /// Returns true if the statement may filter, join, group or compute on `column` of the table
+    /// reference `used`, instead of only returning it. To be safe, a search that exceeds its limits
+    /// also returns true.
     ///
-    /// `keeps_null` is true if the column's mask is NULL exactly when its value is.
+    /// `keeps_null` is true if the column's mask is NULL exactly when its real value is.
     fn is_computed_on(
         &self,
         used: &UsedTable<'_>,
@@ -167,7 +176,8 @@ impl StatementMasker<'_, '_> {
             }
         }
 
-        // Each pass can find new aliases of the column, which the next pass follows.
+        // A subquery can give the column an alias, on which an outer query then computes.
+        // `finds_computation` adds such aliases to `names`, so it is repeated until it adds none.
         let mut names = BTreeSet::from([column.name.to_ascii_lowercase()]);
         for _ in 0..ALIAS_DEPTH_MAX {
             if !search.may_visit(tokens.len()) {
@@ -189,8 +199,11 @@ impl StatementMasker<'_, '_> {
         true
     }
 
-    /// Makes one pass over the statement, and returns true if it computes on a column of `used`
-    /// that has one of `names`. Adds the aliases that the pass finds to `names`.
+    /// Makes one pass over the statement, and returns true if the answer depends on the real value
+    /// of a masked column of `used`.
+    ///
+    /// `names` has the column's name and its known aliases, and the pass adds those that it finds.
+    /// `keeps_null` is true if the mask is NULL exactly when the real value is.
     fn finds_computation(
         &self,
         used: &UsedTable<'_>,
@@ -205,8 +218,9 @@ impl StatementMasker<'_, '_> {
                     names.extend(alias);
                     self.is_selection_computed_on(at, used, search)
                 }
-                // Beside the primary key, the column does not affect the groups.
+                // If GROUP BY also has the primary key, this column does not affect the groups.
                 ColumnPosition::Grouped => !self.lists_primary_key(at, used, search),
+                // A test for NULL gives the right answer only if the mask preserves NULL.
                 ColumnPosition::NullTest => !keeps_null,
                 ColumnPosition::Harmless => false,
                 ColumnPosition::Computed => true,
@@ -250,7 +264,10 @@ impl StatementMasker<'_, '_> {
             && analyzer.owners_of(at)(used)
     }
 
-    /// Returns true if the statement compares or stores the value that is selected at `at`, or may do so under another name.
+    /// Examines a masked column of `used` that is a whole item of a select list, at token `at`.
+    ///
+    /// Only returning the mask is harmless. Returns true if the statement may also compare or store
+    /// it, because the mask is a constant and the result would be wrong.
     fn is_selection_computed_on(
         &self,
         at: usize,
@@ -261,14 +278,16 @@ impl StatementMasker<'_, '_> {
         let place = scan.place(at);
         let comparisons = &search.comparisons;
 
-        // If the subquery is an item of the statement's result, any grouping may compare its value.
+        // In `SELECT (SELECT column ...)`, the value becomes an item of the outer result. Any
+        // DISTINCT or grouping in the statement may then compare it.
         let compares_items = comparisons.has_grouping || !comparisons.distinct_queries.is_empty();
         if place.output == QueryOutput::ResultItem && compares_items {
             return true;
         }
 
-        // The search follows a value into an outer query by its name. A column list or a set
-        // operator can rename the value, and a natural join uses it without naming it.
+        // The caller follows a value into an outer query by its name. A column list or a set
+        // operator can rename the value, and a natural join uses it without naming it. The value
+        // cannot be followed then, so assume the worst.
         let feeds_outer_query = place.output == QueryOutput::OuterQuery;
         let may_lose_name =
             scan.renames_columns || comparisons.has_set_operator || comparisons.has_natural_join;
@@ -276,13 +295,15 @@ impl StatementMasker<'_, '_> {
             return true;
         }
 
-        // A change would store masks, and the protocol has no notice that could say so.
+        // A write would store the mask as data, and MySQL's protocol cannot warn the client of
+        // that.
         let is_stored = scan.change.is_some() && !facts.writes.is_empty();
         if is_stored {
             return true;
         }
 
-        // Comparing whole rows is harmless only if the primary key already tells them apart.
+        // DISTINCT and most set operators compare whole rows, and would merge rows that differ only
+        // in the masked value. That cannot happen if the primary key is selected too.
         let compares_rows = comparisons.distinct_queries.contains(&place.query)
             || comparisons.has_comparing_set_operator
             || (feeds_outer_query && comparisons.has_distinct_wildcard);
@@ -352,14 +373,15 @@ impl StatementMasker<'_, '_> {
             )
     }
 
-    /// Determines from the neighboring tokens how the statement uses the column named at `at`.
+    /// Determines from the neighboring tokens how the statement uses the column named at `at`:
+    /// whether it only returns it, groups by it, tests it for NULL, or computes on its value.
     fn position_of_column(&self, at: usize) -> ColumnPosition {
         let tokens = self.analyzer.tokens;
         let place = self.analyzer.scan.place(at);
         let previous = before_qualified_name(tokens, at);
         let next = at + 1;
 
-        // An alias only has the same name as the column.
+        // In `SELECT x name`, the token defines an alias and does not read the column `name`.
         if self.is_alias_without_as(previous, at) {
             return ColumnPosition::Harmless;
         }

@@ -99,9 +99,11 @@ pub(super) fn keeps_null(column: &TableColumn, mask: &ColumnMask) -> bool {
     has_constant && (!column.is_nullable || !is_constant(column, mask))
 }
 
-/// Returns the SQL expression that computes the mask of `column`.
+/// Returns the SQL expression that is selected in place of the masked `column`. It gives NULL, a
+/// fixed redacted constant, or the part of a string that a partial mask leaves visible.
 pub(super) fn mask_sql(column: &TableColumn, mask: &ColumnMask, version: ServerVersion) -> String {
     let value = quote_name(&column.name);
+    // If no constant is certain to be valid for the column's type, only NULL is safe.
     let Some(redacted) = redacted_constant(column, mask, version) else { return "NULL".to_owned() };
 
     // The unused branch gives the NULL the type of the constant.
@@ -112,7 +114,8 @@ pub(super) fn mask_sql(column: &TableColumn, mask: &ColumnMask, version: ServerV
     // Only a partial mask on text shows anything of the value.
     let Some(visible) = visible_part(column, mask) else { return redacted };
     let masked = match visible {
-        // A string is redacted if its ends are more than half of it.
+        // Show the `first` and the `last` characters, with asterisks between them. If those would
+        // be more than half of the string, it is redacted instead.
         VisiblePart::Ends { first, last } => {
             let shown_length = usize::from(first) + usize::from(last);
             let length_min = shown_length * 2;
@@ -121,7 +124,8 @@ pub(super) fn mask_sql(column: &TableColumn, mask: &ColumnMask, version: ServerV
             let ends = format!("CONCAT(LEFT({value}, {first}), '{stars}', RIGHT({value}, {last}))");
             format!("IF(CHAR_LENGTH({value}) < {length_min}, {redacted}, {ends})")
         }
-        // A string is redacted unless the text after its first `@` has the form of a host name.
+        // Show only the domain of an email address. A string is redacted unless the text after its
+        // first `@` has the form of a host name.
         VisiblePart::Domain => {
             let host = format!("SUBSTRING({value}, LOCATE('@', {value}) + 1)");
             let is_address = format!(

@@ -67,16 +67,20 @@ pub(crate) fn splice(sql: &[u8], mut edits: Vec<Edit>) -> Vec<u8> {
     result
 }
 
-/// Rewrites an analyzed statement so that it reads masks, and returns the result of the analysis.
-/// The caller adds the SQL and its literals.
+/// Rewrites an analyzed statement so that it returns masks in place of the values of masked
+/// columns, and returns the result of the analysis. The caller adds the original SQL and its
+/// literals.
+///
+/// If the statement cannot be masked, the result has `is_unmaskable` set, and `facts.opaque` has
+/// the reason.
 pub(crate) fn apply_masks(
     analyzer: StatementAnalyzer<'_>,
     masks: &ColumnMasks,
 ) -> StatementAnalysis {
     // Collect the edits to the SQL, or the reason why the statement cannot be masked.
     let mut masker = StatementMasker::new(&analyzer, masks);
-    let refusal = if masks.is_empty() { None } else { masker.rewrite().err() };
-    let is_unmaskable = refusal.is_some();
+    let unmaskable_reason = if masks.is_empty() { None } else { masker.rewrite().err() };
+    let is_unmaskable = unmaskable_reason.is_some();
 
     // A statement without edits is sent unchanged.
     let has_edits = !masker.edits.is_empty();
@@ -84,24 +88,26 @@ pub(crate) fn apply_masks(
     let StatementMasker { edits, approvable, insertable_masks, .. } = masker;
     let masked_sql = if has_edits { Some(splice(&analyzer.tokens.sql, edits)) } else { None };
 
-    // Analyze the new SQL too, so that a fault in the rewrite cannot leak a value.
-    let check = match &masked_sql {
-        Some(sql) if !is_unmaskable => rewrite_check::check_rewrite(&analyzer, sql, masks),
-        _ => Ok(false),
-    };
-    let (mask_reads_real_values, rewrite_fault) = match check {
-        Ok(reads_real_values) => (reads_real_values, None),
-        Err(fault) => (false, Some(fault)),
+    // Analyze the new SQL too, so that a fault in the rewrite cannot leak a value. The check also
+    // tells whether a mask is computed from the real value, as a partial mask is.
+    let (mask_reads_real_values, rewrite_fault) = match &masked_sql {
+        Some(sql) if !is_unmaskable => match rewrite_check::check_rewrite(&analyzer, sql, masks) {
+            Ok(reads_real_values) => (reads_real_values, None),
+            Err(fault) => (false, Some(fault)),
+        },
+        _ => (false, None),
     };
 
-    // In these cases the server handles real values, so its messages could quote them.
+    // The server also handles real values when it changes rows or runs stored code. The caller
+    // needs to know that, because an error message could quote them.
     let changes_masked_rows = changes::changes_masked_rows(&analyzer.facts, masks);
     let may_signal_masked_value =
         stored_code::may_signal_masked_value(&analyzer.facts, analyzer.catalog, masks);
 
     let skipped_check = analyzer.find_skipped_constraint_check();
     let StatementAnalyzer { mut facts, session, discards, trigger_inserts, .. } = analyzer;
-    facts.opaque.extend(refusal);
+    // Policy sees the reason for a refusal, and the lesser leaks that it can approve.
+    facts.opaque.extend(unmaskable_reason);
     facts.opaque.extend(approvable);
     StatementAnalysis {
         facts,
@@ -183,12 +189,15 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
         self.masks.masks_of_relation(&table.schema, &table.name)
     }
 
-    /// Collects the edits that mask the statement. Fails if the statement cannot be masked.
+    /// Collects in `self.edits` the changes to the SQL that replace each table with masked columns
+    /// by a subquery that masks them. A table that the statement changes is checked instead. Fails
+    /// if the statement could still show a real value.
     fn rewrite(&mut self) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
 
-        // Policy can permit a function by its name and approve stored code. Nothing else that is
-        // opaque can run with masks.
+        // `opaque` lists what the analysis did not understand, and any of it could read a masked
+        // column. Policy can permit a function by its name and approve stored code, so those two
+        // are left to policy. Anything else is refused if user data is masked.
         for reason in &analyzer.facts.opaque {
             let is_left_to_policy =
                 matches!(reason, OpaqueReason::UntrustedFunction(_) | OpaqueReason::StoredCode(_));
@@ -258,7 +267,8 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
         self.hides(SERVER_STATISTICS_COLUMN) && self.hides(SERVER_COUNTERS_COLUMN)
     }
 
-    /// Refuses or restricts a statement that reads the server's own data, counters or process list.
+    /// Handles a statement that reads the server's own data, counters or process list, all of which
+    /// can reveal masked values. Fails, or adds an edit that leaves out the revealing parts.
     fn mask_server_activity(&mut self) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
         let reveals_data = |source: &str| {
@@ -274,6 +284,8 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
             return Err(reveals_data("the process list"));
         }
 
+        // If the counters are masked for this principal, at most a plain SHOW STATUS can run, and
+        // it is restricted to the counters that reveal no values.
         if let Some(source) = &analyzer.server_counters
             && self.hides(SERVER_COUNTERS_COLUMN)
         {
@@ -309,8 +321,11 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
         Ok(())
     }
 
-    /// Checks a use of a table that the rewrite cannot replace, such as one through a view.
-    /// Fails if that use can show a masked column.
+    /// Checks an indirect use of a table, such as one by a view, by DDL or by EXPLAIN. Masking
+    /// replaces a table's name in the SQL with a subquery, which does not protect such a use.
+    ///
+    /// Fails if the use can show the real value of a masked column. If it can show only the order
+    /// of those values, it is added to `self.approvable`, for policy to approve.
     fn check_indirect_use(&mut self, indirect: &IndirectUse<'_>) -> Result<(), OpaqueReason> {
         let table = match indirect {
             IndirectUse::View(_, table, _)
@@ -325,8 +340,8 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
             // The statement may use any column.
             IndirectUse::Whole(reason, _) => Err(refusal(table, reason)),
 
-            // A principal who may see statistics may also see plans. `replace_table` then leaves
-            // the masked columns out of the plan.
+            // A plan can show values, so it is allowed only for a principal who may see statistics.
+            // `replace_table` then leaves the masked columns out of the plan.
             IndirectUse::Plan(_) if !self.hides_statistics() => Ok(()),
             IndirectUse::Plan(_) => Err(refusal(table, crate::analyzer::PLAN_SHOWS_VALUES)),
 
@@ -342,7 +357,8 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
                     return Err(refusal(table, &reason));
                 }
 
-                // A hint cannot keep a view from returning its rows in the order of an index.
+                // The view can return its rows in the order of an index or of partitions, and no
+                // hint can prevent that. On a masked column, that shows how the real values sort.
                 let indexed_columns = table.indexes.iter().flat_map(|index| &index.columns);
                 let mut ordering_columns = indexed_columns.chain(&table.partition_columns);
                 if ordering_columns.any(is_masked) {
@@ -392,7 +408,9 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
         self.edits.push(Edit { range: self.analyzer.tokens.span(reference.tokens.clone()), sql });
     }
 
-    /// Replaces a reference to a table with a derived table that computes its masks.
+    /// Replaces a reference to a table with a derived table (a subquery in FROM) that selects a
+    /// mask in place of each masked column. The rest of the statement then cannot see the real
+    /// values.
     fn replace_table(&mut self, used: &UsedTable<'_>, masks: &TableMasks) {
         let UsedTable { reference, table, .. } = used;
         let select_list = self.masked_select_list(used, masks);
@@ -408,7 +426,8 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
         // An index on a masked column would return the rows in the order of the real values.
         let hint = ignore_index_hint(table, masks);
 
-        // A lock on the outer query alone would lock nothing, so the derived table repeats it.
+        // FOR UPDATE on the outer query does not lock the rows of a derived table. If a locking
+        // clause covers this table, the derived table repeats it. One without aliases covers all.
         let lowercase_alias = reference.alias.to_ascii_lowercase();
         let row_lock = self.analyzer.scan.locks.iter().find(|lock| {
             let covers_table = lock.aliases.is_empty() || lock.aliases.contains(&lowercase_alias);

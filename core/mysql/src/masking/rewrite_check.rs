@@ -18,8 +18,11 @@ use crate::syntax::tokens::{before, quote_name};
 const LOCK_WORDS: [&str; 10] =
     ["for", "update", "share", "lock", "in", "mode", "nowait", "wait", "skip", "locked"];
 
-/// Checks `sql`, which replaces the statement of `original`. Returns true if it reads a masked column to compute
-/// the mask. The error describes the fault.
+/// Analyzes `sql`, the masked rewrite of the statement in `original`, to verify that it leaks no
+/// masked column.
+///
+/// `Err` describes a fault in the rewrite. `Ok` means that it is safe, and holds true if some mask
+/// is computed from the real value instead of being a constant.
 pub(crate) fn check_rewrite(
     original: &StatementAnalyzer<'_>,
     sql: &[u8],
@@ -32,8 +35,9 @@ pub(crate) fn check_rewrite(
     let mut rewritten = StatementAnalyzer::new(&tokens, original.catalog, original.names);
     crate::statements::analyze_statement(&mut rewritten);
 
-    // The rewrite must add nothing opaque. An untrusted function is the exception, because a
-    // database can have a function of the same name as one that a mask calls.
+    // `opaque` lists what an analysis did not understand, and the rewrite must add nothing to it.
+    // An untrusted function is the exception, because a database can have a function of the same
+    // name as one that a mask calls.
     for added_reason in rewritten.facts.opaque.difference(&original.facts.opaque) {
         if !matches!(added_reason, OpaqueReason::UntrustedFunction(_)) {
             return Err(UNREADABLE.to_owned());
@@ -46,8 +50,11 @@ pub(crate) fn check_rewrite(
     check_masked_tables(&rewritten, masks)
 }
 
-/// Checks that the rewritten statement reads each masked table only through its masks. Returns
-/// true if a mask is computed from the real value.
+/// Checks that a statement that was rewritten for masking reads masked columns only through their
+/// masks.
+///
+/// `Err` names a table whose real values could leak. `Ok` means that none can, and holds true if
+/// some mask is computed from the real value instead of being a constant.
 fn check_masked_tables(
     rewritten: &StatementAnalyzer<'_>,
     masks: &ColumnMasks,
@@ -61,7 +68,8 @@ fn check_masked_tables(
         let reference = MaskedReference { analyzer: rewritten, used, masks: table_masks };
 
         if used.is_target {
-            // The target of a change is not replaced, so its masked columns must not be read.
+            // The statement changes this table, so the rewrite could not replace it with a
+            // subquery. Its masked columns must therefore not be read at all.
             if !reference.names_no_masked_column() {
                 return Err(unmasked_read(&table.schema, &table.name));
             }
@@ -74,7 +82,8 @@ fn check_masked_tables(
         }
     }
 
-    // No use that may read every column, such as an unexplained name, may have a masked table.
+    // A `Whole` use, such as a table name that the analysis cannot explain, may read every real
+    // column. It is therefore a fault on any table with masks.
     for indirect in &rewritten.indirect {
         if let IndirectUse::Whole(_, table) = indirect
             && masks.masks_of_relation(&table.schema, &table.name).is_some()
@@ -146,10 +155,11 @@ impl MaskedReference<'_, '_> {
         items.map(|item| self.check_item(item)).try_fold(false, |any, reads| Some(any | reads?))
     }
 
-    /// Checks one item of a derived table's select list.
+    /// Checks one item in the select list of the subquery that masks a table.
     ///
-    /// Returns `None` if the item reads a masked column outside its mask. Otherwise returns whether
-    /// it is a mask that is computed from the real value.
+    /// Returns `None` if the item could leak a masked column. Both other results mean that it is
+    /// safe: `Some(true)` for a mask that is computed from the real value, and `Some(false)` for an
+    /// item that reads no masked column.
     fn check_item(&self, item: Range<usize>) -> Option<bool> {
         let Self { analyzer, used, masks } = self;
         let tokens = analyzer.tokens;
@@ -167,7 +177,8 @@ impl MaskedReference<'_, '_> {
             return Some(false);
         }
 
-        // Any other item must be exactly an unmasked column, or exactly the mask of a masked one.
+        // The item mentions a masked column, so it is accepted only if it is exactly the SQL that
+        // the rewrite generates for some column: its mask, or its plain name if it has no mask.
         let item_sql = tokens.text(item);
         for column in &used.table.columns {
             let quoted_name = quote_name(&column.name);

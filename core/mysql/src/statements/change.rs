@@ -21,7 +21,8 @@ use crate::syntax::scan::{
 const CASCADE_DEPTH_MAX: usize = 15;
 
 impl<'a> StatementAnalyzer<'a> {
-    /// Records the kinds, the targets and the extent of an INSERT, REPLACE, UPDATE or DELETE.
+    /// Records the facts that policy needs about an INSERT, REPLACE, UPDATE or DELETE: its kinds,
+    /// the tables that it writes (its targets), and how many rows it can affect (its extent).
     pub(super) fn read_change(&mut self, change: &ChangeParts) {
         let tokens = self.tokens;
         let is_replace = change.verb == ChangeVerb::Replace;
@@ -31,18 +32,21 @@ impl<'a> StatementAnalyzer<'a> {
         self.facts.kinds.extend(kinds_of_change(change));
         self.facts.rows.upserts = change.is_upsert || is_replace;
         self.facts.rows.has_returning = has_returning;
-        // With RETURNING, the server reports neither the replaced rows nor their number.
+        // For REPLACE with RETURNING, the server reports neither the replaced rows nor their
+        // number.
         if is_replace && has_returning {
             self.facts.uncounted_changes = true;
         }
-        // The change can store values that an earlier statement has read.
+        // A statement that reads a temporary table can store values that an earlier one has read.
         if self.session.reads_earlier_values {
             self.facts.rows.retention = ValueRetention::Kept;
         }
 
         self.write_targets(change);
 
-        // Every change has a target. If none was found, the statement was not understood.
+        // Every change writes some table. A server table, a temporary table or an earlier failure
+        // of the analysis can explain why no write was recorded. Otherwise the statement was
+        // misread, so it is marked as opaque (not understood).
         let has_no_target = self.facts.writes.is_empty()
             && self.facts.opaque.is_empty()
             && !self.facts.kinds.contains(&StatementKind::Server)
@@ -52,6 +56,7 @@ impl<'a> StatementAnalyzer<'a> {
             self.facts.opaque.insert(reason);
         }
 
+        // A table that is only written needs no permission to read, so its read is removed.
         self.forget_unread_targets(change);
         self.facts.extent = self.find_extent(change);
     }
@@ -366,8 +371,12 @@ impl<'a> CascadeSearch<'a, '_> {
         total_rows
     }
 
-    /// Adds the write that the action of `key` makes to `child`, and the cascades below it. Returns
-    /// their estimated rows for each row of `parent`, which is the last table of `path`.
+    /// Follows one foreign key whose action, such as ON DELETE CASCADE, changes `child` when
+    /// `parent` changes. Records that write, and the further cascades that it causes.
+    ///
+    /// Returns the estimated number of rows that they change for each changed row of `parent`.
+    /// `deletes` is true if the rows of `parent` are deleted. `path` has the OIDs of the tables
+    /// that the cascade has passed through, and ends with `parent`.
     fn follow_key(
         &mut self,
         parent: &MysqlTable,
@@ -375,28 +384,31 @@ impl<'a> CascadeSearch<'a, '_> {
         deletes: bool,
         path: &[u32],
     ) -> u32 {
+        // An update writes the key's columns, and a delete is recorded without columns.
+        // `through_view` marks the write as one that the statement does not make directly.
         let key_columns: BTreeSet<String> = key.columns.iter().cloned().collect();
         let written_columns = if deletes { BTreeSet::new() } else { key_columns.clone() };
         let write = RelationUse { through_view: true, ..relation_use(child, written_columns) };
         merge_use(self.writes, write);
 
-        // A delete that returns to a table on its path can remove that whole table. In a tree,
-        // the average is one child for each row, but one row can have all others below it.
+        // A delete that cascades back to a table on its path, as in a tree of rows, can remove that
+        // whole table. An average would hide this, so all of the table's rows are counted.
         let deletes_children = deletes && key.deletes_rows;
         if deletes_children && path.contains(&child.oid) {
             return clamp_row_count(child.row_estimate);
         }
 
         // Follow each key once, and no deeper than the server does.
-        let goes_deeper = path.len() <= CASCADE_DEPTH_MAX
-            && self.followed.insert((child.oid, &key.name, deletes_children));
-        let rows_below = if goes_deeper {
-            self.follow_keys_to(child, deletes_children, &key_columns, path)
-        } else {
-            0
-        };
+        let mut rows_below = 0_u32;
+        if path.len() <= CASCADE_DEPTH_MAX {
+            let is_first_visit = self.followed.insert((child.oid, &key.name, deletes_children));
+            if is_first_visit {
+                rows_below = self.follow_keys_to(child, deletes_children, &key_columns, path);
+            }
+        }
 
-        // The estimate assumes that the child's rows are spread evenly over the parent's.
+        // Assume that the child's rows are spread evenly over the parent's. Each one counts once
+        // for itself, and once for each row below it.
         let average_children = child.row_estimate.div_ceil(parent.row_estimate.max(1));
         clamp_row_count(average_children).saturating_mul(rows_below.saturating_add(1))
     }

@@ -24,7 +24,10 @@ const ORDINARY_ENGINES: [&str; 6] = ["innodb", "myisam", "aria", "memory", "heap
 const REDEFINED: &str = "this change of its definition could reveal its values";
 
 impl<'a> StatementAnalyzer<'a> {
-    /// Reads a statement that starts with CREATE, ALTER, DROP, RENAME or TRUNCATE.
+    /// Records what a CREATE, ALTER, DROP, RENAME or TRUNCATE statement does, by passing it to the
+    /// reader for its kind of object. An error means that the statement is not understood.
+    ///
+    /// RENAME counts as ALTER. The variables that end in `_at` are token positions.
     pub(super) fn read_definition(&mut self) -> ReadResult {
         let tokens = self.tokens;
         let verb = match tokens.keyword(0) {
@@ -50,7 +53,8 @@ impl<'a> StatementAnalyzer<'a> {
         };
         self.facts.ddl.kinds.insert(object_kind.to_owned());
 
-        // OR REPLACE drops an object that holds data, and merely redefines any other.
+        // CREATE OR REPLACE destroys the data of an existing table, schema or sequence, so it also
+        // counts as a DROP. For any other object it counts as an ALTER.
         let is_temporary = has_option("temporary");
         if has_option("replace") && !is_temporary {
             let holds_data = matches!(object_kind, "table" | "schema" | "sequence");
@@ -83,7 +87,10 @@ impl<'a> StatementAnalyzer<'a> {
         }
     }
 
-    /// Records DDL on a table or a view, and returns it if it is in the catalog.
+    /// Records that a DDL statement of this `kind` acts on the table or view `name`. Returns the
+    /// table if it is a user table in the catalog, and `None` otherwise.
+    ///
+    /// `define` adds the kind and the object's name to the facts that policy judges.
     fn define_table(
         &mut self,
         kind: StatementKind,
@@ -105,7 +112,9 @@ impl<'a> StatementAnalyzer<'a> {
             ResolvedName::Unknown => {
                 define(&mut self.facts, kind, full_name);
 
-                // A table that the catalog lacks could have masked columns.
+                // ALTER and maintenance work on existing rows, and a table that the catalog lacks
+                // could have masked columns. It is therefore reported as unknown, unless this
+                // statement has already renamed a table, which can explain the new name.
                 let uses_rows = matches!(kind, StatementKind::Alter | StatementKind::Maintenance);
                 let follows_rename = !self.facts.ddl.moves.is_empty();
                 if uses_rows && !follows_rename {
@@ -155,8 +164,10 @@ impl<'a> StatementAnalyzer<'a> {
     }
 
     /// Checks the column definitions and options of `table`, which are the tokens in `body`.
+    /// Records the functions that they call and the tables that their foreign keys refer to.
     ///
-    /// Fails for anything with which the table could show the rows of another table, or a file.
+    /// Fails for anything with which the table could show the rows of another table, or a file,
+    /// because reading it would then bypass the rules on that data.
     fn read_table_body(&mut self, table: &ObjectName, body: Range<usize>) -> ReadResult {
         let tokens = self.tokens;
         collect_calls_in_definition(tokens, body.clone(), &mut self.facts);
@@ -166,7 +177,8 @@ impl<'a> StatementAnalyzer<'a> {
             let value_at = if tokens.is_symbol(at + 1, b'=') { at + 2 } else { at + 1 };
 
             match tokens.keyword(at) {
-                // A column can be named `engine` too.
+                // Some storage engines read their rows from elsewhere, so only the ordinary ones
+                // are accepted. The guard excludes a column that is named `engine`.
                 "engine" if is_table_option(tokens, at, &body) => {
                     let written_value = tokens.text(value_at..value_at + 1).to_ascii_lowercase();
                     let engine = written_value.trim_matches(['\'', '"', '`']);
@@ -261,7 +273,8 @@ impl<'a> StatementAnalyzer<'a> {
         Ok(())
     }
 
-    /// Reads `ALTER TABLE`, whose table is named at `at`.
+    /// Records what `ALTER TABLE` changes, discards and reads. `at` is the position of the table's
+    /// name. An error means that the statement is not understood.
     fn read_alter_table(&mut self, at: usize) -> ReadResult {
         let tokens = self.tokens;
         let name = expect_name(tokens, at)?;
@@ -273,8 +286,9 @@ impl<'a> StatementAnalyzer<'a> {
         }
         self.read_table_body(&name, body.clone())?;
 
-        // A rename cannot be tracked for a table outside the catalog, such as a temporary one. It
-        // makes the statement opaque, if nothing else has done so.
+        // The remaining steps need the table's columns, so they skip a table outside the catalog,
+        // such as a temporary one. A rename of such a table cannot be tracked, so it is an error,
+        // unless `facts.opaque` already has a reason why the statement is not understood.
         let Some(table) = catalog_table else {
             let has_rename = body.clone().any(|at| tokens.keyword(at) == "rename");
             if has_rename && self.facts.opaque.is_empty() {
@@ -284,8 +298,8 @@ impl<'a> StatementAnalyzer<'a> {
         };
         self.read_expressions_of_alter(table, body.clone());
 
-        // An action that only adds something uses the columns that it names. Any other action could
-        // reveal the values of every column.
+        // Masking must know which real values the statement can reveal. An action that only adds
+        // something uses the columns that it names. Any other action counts as using all of them.
         let actions = tokens.split_at_commas(body.clone());
         if actions.iter().all(|action| is_additive_action(tokens, action)) {
             self.use_named_columns(table, body.clone());
@@ -336,7 +350,8 @@ impl<'a> StatementAnalyzer<'a> {
         self.facts.ddl.moves.insert(RenamedRelation { oid: table.oid, schema, name, columns });
     }
 
-    /// Reads the list of `RENAME TABLE`, which starts at `at`.
+    /// Records the renames of `RENAME TABLE old TO new, ...`, whose list starts at token `at`.
+    /// Fails for a temporary table, a table of the server itself, or any other syntax.
     fn read_rename(&mut self, at: usize) -> ReadResult {
         let tokens = self.tokens;
         let mut introduced_names = BTreeSet::new();
@@ -357,7 +372,8 @@ impl<'a> StatementAnalyzer<'a> {
                     let renamed_columns = BTreeMap::new();
                     self.add_rename(table, new_full_name.clone(), renamed_columns);
                 }
-                // A swap goes through a name that an earlier item has introduced.
+                // A swap such as `a TO tmp, b TO a, tmp TO b` renames a table that the catalog
+                // lacks. It is not unknown, because an earlier item has introduced its name.
                 ResolvedName::Unknown if introduced_names.contains(&self.full_name(&old_name)) => {}
                 ResolvedName::Unknown => self.add_unknown_table(&old_name),
                 ResolvedName::Temporary | ResolvedName::System(..) => {
@@ -439,7 +455,8 @@ impl<'a> StatementAnalyzer<'a> {
         let has_definition = verb != StatementKind::Drop;
         let is_view = kind == "view";
 
-        // The body of a routine, a trigger or an event is not analyzed, so it is opaque.
+        // The body of a routine, a trigger or an event is not analyzed. The statement is therefore
+        // marked as opaque, which tells policy that its effects are unknown.
         if has_definition && !is_view {
             let description = format!("{kind} {schema}.{name}");
             self.facts.ddl.code.insert(description.clone());
@@ -450,13 +467,15 @@ impl<'a> StatementAnalyzer<'a> {
             self.add_kind(StatementKind::Server);
         }
 
+        // Stored code runs inside the server, where no masks apply. Each table that it names is
+        // recorded as wholly used, so that masking refuses the statement if the table has masks.
         let named_tables = self.tables_named_in(body, &schema);
         for &table in &named_tables {
             let reason = "stored code that names it would see its real values";
             self.indirect.push(IndirectUse::Whole(reason, table));
         }
 
-        // Rules on reads apply to the author of a view.
+        // A view could expose data that its author may not read, so creating it counts as a read.
         if has_definition && is_view {
             add_reads_of_view(tokens, &written_name, named_tables, &mut self.facts);
         }

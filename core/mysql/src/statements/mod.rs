@@ -20,6 +20,9 @@ use crate::syntax::lexer::{TokenKind, Tokens, syntax_error};
 type ReadResult = Result<(), OpaqueReason>;
 
 /// Analyzes the tokens of `analyzer`, and fills in its facts and session effects.
+///
+/// This never fails. If the statement is not understood, `mark_unknown` records the reason and
+/// marks it as one that can do anything.
 pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
     let tokens = analyzer.tokens;
     if let Err(reason) = analyzer.read_statement() {
@@ -39,7 +42,8 @@ pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
         analyzer.facts.session.insert(SessionEffect::RowLocks);
     }
 
-    // Only the body of stored code has semicolons. The server refuses a second statement too.
+    // A semicolon is valid only in the body of stored code. Anywhere else it starts a second
+    // statement, which was not analyzed, so the facts collected so far are discarded.
     let has_semicolon = count_tokens(tokens, TokenKind::Symbol(b';')) > 0;
     let is_stored_code = !analyzer.facts.ddl.code.is_empty();
     if has_semicolon && !is_stored_code {
@@ -47,7 +51,8 @@ pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
         mark_unknown(&mut analyzer.facts, syntax_error("a query can have only one statement"));
     }
 
-    // The affected rows are the only measurement that this engine has.
+    // MySQL reports only the number of affected rows. If that number misses some changes, there is
+    // no other way to measure the statement.
     analyzer.facts.rows.is_unmeasurable = analyzer.facts.uncounted_changes;
 }
 
@@ -81,7 +86,8 @@ fn count_tokens(tokens: &Tokens, kind: TokenKind) -> usize {
 }
 
 impl StatementAnalyzer<'_> {
-    /// Reads the statement according to its first word. An error makes all of it opaque.
+    /// Records the facts of the statement, by passing it to the reader for its first word. An error
+    /// gives the reason why the statement is not understood.
     fn read_statement(&mut self) -> ReadResult {
         let tokens = self.tokens;
         if tokens.len() == 0 {
@@ -89,7 +95,8 @@ impl StatementAnalyzer<'_> {
             return Ok(());
         }
 
-        // The edge itself answers a few queries of the form `SELECT * FROM writ.NAME()`.
+        // The edge proxy itself answers a few queries of the form `SELECT * FROM writ.NAME()`.
+        // `read_edge_call` records such a call, and nothing else needs to be analyzed then.
         let verb = tokens.keyword(0);
         let is_edge_call = verb == "select" && self.read_edge_call();
         if is_edge_call {

@@ -238,18 +238,21 @@ impl StatementAnalyzer<'_> {
         }
     }
 
-    /// Reads `SHOW [modifiers] subject ... [WHERE filter]`.
+    /// Records what `SHOW [modifiers] subject ... [WHERE filter]` can reveal, which depends on its
+    /// subject. Fails for a subject that is not known.
     pub(super) fn read_show(&mut self) -> ReadResult {
         let tokens = self.tokens;
         let modifiers = ["full", "extended", "session", "local", "global", "storage"];
         let subject_at = tokens.skip_keywords(1, &modifiers);
         let where_at = (subject_at..tokens.len()).find(|at| tokens.keyword(*at) == "where");
         let filter_start = where_at.unwrap_or(tokens.len());
+        // The only expression allowed is the filter, and it must have no subquery.
         check_show_expressions(tokens, subject_at, filter_start)?;
 
         let subject = tokens.keyword(subject_at);
         match subject {
-            // Messages can quote values that an earlier statement has read.
+            // Messages can quote values that an earlier statement has read. `count` is the form
+            // `SHOW COUNT(*) WARNINGS`, which shows only their number.
             "warnings" | "errors" | "count" => {
                 self.session.reads_earlier_values = true;
                 self.session.shows_messages = subject != "count";
@@ -265,11 +268,13 @@ impl StatementAnalyzer<'_> {
             _ => return Err(unsupported(tokens, subject_at + 1)),
         }
 
-        // The edge runs a listing of triggers on the main login, but only if it has no filter.
+        // The edge proxy runs a listing of triggers on its main database account instead of a
+        // limited one. It does so only if the listing has no filter.
         let is_about_triggers =
             subject == "triggers" || tokens.has_keywords(subject_at, &["create", "trigger"]);
         self.session.shows_triggers = is_about_triggers && where_at.is_none();
 
+        // The filter can call functions, so it is analyzed like any other expression.
         self.read_expressions(StatementKind::Select, filter_start);
         Ok(())
     }
@@ -335,7 +340,8 @@ impl StatementAnalyzer<'_> {
     }
 }
 
-/// Reads one item of `SET`. Fails unless a client may set that variable for its own session.
+/// Records in `facts` the setting that one item of `SET`, such as `SESSION name = value`, changes.
+/// Fails unless a client may set that variable for its own session.
 fn read_assignment(tokens: &Tokens, item: Range<usize>, facts: &mut StatementFacts) -> ReadResult {
     // The `@@` before a system variable is a token of its own.
     let has_prefix = tokens.kind(item.start) == TokenKind::SystemVariable;
@@ -360,6 +366,8 @@ fn read_assignment(tokens: &Tokens, item: Range<usize>, facts: &mut StatementFac
     let name = tokens.identifier(name_at).unwrap_or_default();
     let assignment = name_at + 1..item.end;
 
+    // A literal value that the edge proxy does not support is refused before it runs. The value of
+    // any other expression is not known yet, so the edge checks it afterwards.
     if let Some(description) = unsupported_literal(name, &tokens.text(assignment.clone())) {
         return Err(OpaqueReason::UnknownNode(description));
     }
@@ -368,8 +376,11 @@ fn read_assignment(tokens: &Tokens, item: Range<usize>, facts: &mut StatementFac
     Ok(())
 }
 
-/// Returns the effect on the session of setting the system variable `name`. `assignment` has the
-/// tokens after the name. Fails if a client may not set that variable.
+/// Returns what the edge proxy must know after a client sets the system variable `name`, or `None`
+/// if the change does not concern it. Fails if a client may not set that variable.
+///
+/// `assignment` has the tokens after the name. `SessionEffect::Names` tells the edge to query the
+/// session's settings again, because they can change how SQL is read.
 fn effect_of_setting(
     tokens: &Tokens,
     name: &str,
@@ -389,7 +400,7 @@ fn effect_of_setting(
         _ if HARMLESS_VARIABLES.contains(&name) => Ok(None),
         // The edge does not offer session tracking, so these have no effect.
         _ if name.starts_with("session_track_") => Ok(None),
-        // The edge must query the new values of these variables.
+        // These variables change how the server reads SQL, or what a statement does.
         _ if CHECKED_VARIABLES.contains(&name) || BEHAVIOR_VARIABLES.contains(&name) => {
             Ok(Some(SessionEffect::Names))
         }

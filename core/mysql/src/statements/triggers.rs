@@ -48,9 +48,12 @@ impl<'a> TriggerEffects<'a> {
         }
     }
 
-    /// Adds the writes in the body of a trigger in `schema`, and the triggers that they fire.
+    /// Records the tables that a trigger writes, and follows the triggers that those writes fire.
+    /// `body` is the trigger's SQL, and `schema` is the default schema for its names.
+    ///
+    /// Also sets `may_outlast_rollback` if a ROLLBACK might not undo one of the writes.
     fn read_body(&mut self, body: &str, schema: &str, catalog: &'a MysqlCatalog) {
-        // A body that cannot be read may write any table, also one that cannot roll back.
+        // If the writes cannot be determined, assume that one is to a non-transactional table.
         let is_latin1 = false;
         let Ok(tokens) = tokenize(body.as_bytes(), catalog.version, is_latin1) else {
             self.may_outlast_rollback = true;
@@ -64,6 +67,7 @@ impl<'a> TriggerEffects<'a> {
         for (target, kinds) in writes {
             self.may_outlast_rollback |= !target.is_transactional;
 
+            // New rows are recorded separately from changes to existing rows.
             let only_adds_rows = kinds.iter().all(|kind| *kind == StatementKind::Insert);
             if only_adds_rows {
                 self.inserts.insert(indirect_write(target));
@@ -172,7 +176,8 @@ fn tables_named_in<'a>(
         .collect()
 }
 
-/// If a change starts at `at`, returns the tokens that can name its targets, and its kinds.
+/// If an INSERT, REPLACE, UPDATE or DELETE starts at token `at`, returns the range of tokens that
+/// can name the tables that it writes, and the kinds of write. Returns `None` otherwise.
 fn read_change_head(
     tokens: &Tokens,
     at: usize,
@@ -183,11 +188,13 @@ fn read_change_head(
     match tokens.keyword(at) {
         // INSERT() and REPLACE() are also functions.
         "insert" | "replace" if tokens.is_symbol(after_verb, b'(') => None,
-        // With ON DUPLICATE KEY UPDATE, an INSERT also updates.
+        // With ON DUPLICATE KEY UPDATE, an INSERT also updates. The search stops at the end of the
+        // statement, so the guard tests whether it found the word.
         "insert" if tokens.keyword(find_word_or_end(tokens, at, "update")) == "update" => {
             Some((insert_target(tokens, after_verb), &[Insert, Update]))
         }
         "insert" => Some((insert_target(tokens, after_verb), &[Insert])),
+        // REPLACE deletes the existing rows that conflict with the new one.
         "replace" => Some((insert_target(tokens, after_verb), &[Insert, Delete])),
 
         // ON DUPLICATE KEY UPDATE and FOR UPDATE do not start a change.

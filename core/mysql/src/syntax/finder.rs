@@ -65,13 +65,15 @@ struct Frame {
     end: usize,
 }
 
-/// Finds the tables in the tokens from `start` to the end, and the clause of each token.
+/// Scans the tokens from `start` to the end, and returns the table references in them and the
+/// clause that each token belongs to. Fails for syntax that it cannot read with certainty.
 pub(crate) fn find_tables(
     tokens: &Tokens,
     start: usize,
     version: ServerVersion,
 ) -> Result<QueryScan, OpaqueReason> {
-    // The finder has a frame for each open parenthesis, and this one for the statement itself.
+    // A frame holds the parsing state of one level of parentheses. `finder.frame` is the innermost
+    // one, and `finder.outer` has those around it. This one is for the statement.
     let place =
         TokenPlace { clause: Clause::Start, output: QueryOutput::Statement, query: CHANGE_QUERY };
     let statement_frame = Frame {
@@ -150,7 +152,11 @@ impl TableFinder<'_> {
         Ok(())
     }
 
-    /// Reads the token at the current position, and any phrase that it starts.
+    /// Makes one step of the scan for table references: consumes the token at the current position,
+    /// and any phrase that it starts.
+    ///
+    /// `self.frame` is the state inside the innermost parentheses. `enter(clause, position)`
+    /// advances to that position and makes `clause` the current one.
     fn read_next(&mut self) -> Result<(), OpaqueReason> {
         let tokens = self.tokens;
         let at = self.position();
@@ -173,6 +179,7 @@ impl TableFinder<'_> {
                 self.start_query();
                 self.enter(Clause::SelectList, next);
             }
+            // `TABLE name` is short for `SELECT * FROM name`.
             (_, "table") => {
                 self.start_query();
                 self.enter(Clause::Other, next);
@@ -184,13 +191,15 @@ impl TableFinder<'_> {
                 self.frame.is_recursive = tokens.keyword(next) == "recursive";
                 self.read_cte_name(tokens.skip_phrase(next, &["recursive"]))?;
             }
-            // Elsewhere, VALUES is a function.
+            // VALUES starts a list of rows only where a query can start. Elsewhere it is a
+            // function.
             (_, "values")
                 if self.frame.expects_table || matches!(clause, Clause::Start | Clause::With) =>
             {
                 self.enter(Clause::Other, next);
             }
 
+            // Any other token in the place of a table must start a table reference.
             _ if self.frame.expects_table => self.read_table_factor()?,
             (_, "insert" | "replace" | "update" | "delete") if self.may_start_change() => {
                 self.read_change()?;
@@ -234,7 +243,11 @@ impl TableFinder<'_> {
         self.frame.place.query = self.last_query;
     }
 
-    /// Reads an unquoted word. If it starts a clause, enters that clause after its keywords.
+    /// Consumes the unquoted word at the current position. If the word starts a clause, consumes
+    /// all of the clause's keywords and makes it the current clause.
+    ///
+    /// In `at + n`, `n` is the number of words that are consumed. A change is an INSERT, REPLACE,
+    /// UPDATE or DELETE.
     fn read_clause_keyword(&mut self) -> Result<(), OpaqueReason> {
         let tokens = self.tokens;
         let at = self.position();
@@ -258,7 +271,8 @@ impl TableFinder<'_> {
                 self.enter(Clause::Other, at + 2)
             }
 
-            // These clauses belong to a change.
+            // These clauses belong to the change itself. RETURNING and ON DUPLICATE KEY UPDATE can
+            // follow a SELECT, whose CTEs are not visible in them.
             "returning" if is_in_change && self.version.is_mariadb => {
                 self.frame.place.query = CHANGE_QUERY;
                 self.end_cte_scopes();
@@ -286,6 +300,7 @@ impl TableFinder<'_> {
             }
 
             _ => {
+                // Skipping a word is safe only if it starts no construct that this scan must read.
                 check_unread_word(tokens, at)?;
                 self.advance();
             }
@@ -327,7 +342,8 @@ impl TableFinder<'_> {
         };
     }
 
-    /// Advances past a closing parenthesis, and returns to the frame outside it.
+    /// Advances past a closing parenthesis, and restores the parsing state (the frame) that was
+    /// saved at the opening one.
     fn close_frame(&mut self) -> Result<(), OpaqueReason> {
         let at = self.position();
         let tokens = self.tokens;
@@ -340,12 +356,14 @@ impl TableFinder<'_> {
 
         let is_derived_table = closed.is_table && closed.is_query;
         match self.frame.place.clause {
-            // A clause after a query in parentheses belongs to that query.
+            // In `(SELECT ...) ORDER BY x`, the clause after the parenthesis belongs to the query
+            // inside it, so the outer frame continues that query.
             Clause::Start => {
                 self.frame.place.query = closed.place.query;
                 self.frame.is_query = closed.is_query;
             }
-            // A derived table can rename its columns, as in `(SELECT ...) AS alias (a, b)`.
+            // A derived table can rename its columns, as in `(SELECT ...) AS alias (a, b)`. Those
+            // names read nothing, so they are marked as `TableName`, like the name of a table.
             Clause::TableList if is_derived_table => {
                 let alias_at = tokens.skip_phrase(at + 1, &["as"]);
                 let column_list_at = alias_at + 1;
@@ -511,7 +529,8 @@ impl TableFinder<'_> {
         Ok(())
     }
 
-    /// Reads a locking clause. Its first words, such as `FOR UPDATE`, end before `mode_end`.
+    /// Reads and records a locking clause: `mode [OF alias, ...] [wait option]`. The mode, such as
+    /// `FOR UPDATE`, is the tokens from the current position up to `mode_end`.
     fn read_row_lock(&mut self, mode_end: usize) -> Result<(), OpaqueReason> {
         let tokens = self.tokens;
         let lock_mode = tokens.text(self.position()..mode_end);
@@ -535,7 +554,8 @@ impl TableFinder<'_> {
             _ => at,
         };
 
-        // Masking repeats this SQL inside a derived table, so it has no OF list.
+        // Masking replaces a table with a subquery, and repeats this SQL there to lock its rows.
+        // The aliases are not valid in that subquery, so the SQL leaves out the OF list.
         let wait_option = tokens.text(at..clause_end);
         let sql = format!("{lock_mode} {wait_option}");
         self.scan.locks.push(RowLock { query: self.frame.place.query, sql, aliases });
@@ -564,7 +584,8 @@ impl TableFinder<'_> {
         }
     }
 
-    /// Reads the head of an INSERT, REPLACE, UPDATE or DELETE, whose verb is the current token.
+    /// Reads an INSERT, REPLACE, UPDATE or DELETE from its verb, which is the current token, up to
+    /// its tables. Stores the result in `self.scan.change`, where later clauses add to it.
     fn read_change(&mut self) -> Result<(), OpaqueReason> {
         let at = self.position();
         let tokens = self.tokens;
@@ -582,7 +603,8 @@ impl TableFinder<'_> {
             is_upsert: false,
         };
 
-        // QUICK is not reserved, so it is a table after any verb other than DELETE.
+        // Skip the modifiers after the verb. Each verb needs its own list, because QUICK is not
+        // reserved and names a table after any verb other than DELETE.
         let modifiers: &[&str] = match verb {
             ChangeVerb::Insert | ChangeVerb::Replace => {
                 &["low_priority", "delayed", "high_priority", "ignore", "into"]
@@ -592,7 +614,9 @@ impl TableFinder<'_> {
         };
         let modifiers_end = tokens.skip_keywords(at + 1, modifiers);
 
-        // UPDATE and DELETE have a list of tables, which later steps read. The others have one.
+        // The tables that follow belong to the statement itself, and not to a subquery. UPDATE and
+        // DELETE have a list of them, which the main loop reads after `enter` has started that
+        // clause. INSERT and REPLACE have one table, which is read here.
         self.frame.place.query = CHANGE_QUERY;
         match verb {
             ChangeVerb::Update => self.enter(Clause::TableList, modifiers_end),

@@ -122,6 +122,7 @@ pub fn split_statements(text: &str, version: ServerVersion) -> Result<Vec<&str>,
     let mut statement_start = 0;
     let mut statement_has_token = false;
     while !lexer.rest.is_empty() {
+        // The lexer appends at most one token, which then has this index.
         let token_index = lexer.tokens.list.len();
         let token_start = text.len() - lexer.rest.len();
         lexer.read_next()?;
@@ -134,6 +135,7 @@ pub fn split_statements(text: &str, version: ServerVersion) -> Result<Vec<&str>,
             continue;
         }
 
+        // The semicolon ends a statement. One that has only comments counts as empty.
         if statement_has_token && let Some(statement) = text.get(statement_start..token_start) {
             statements.push(statement.trim());
         }
@@ -340,12 +342,15 @@ impl<'t> Lexer<'t> {
         self.push(TokenKind::UserVariable, 1 + length)
     }
 
-    /// Reads a dot, which either qualifies a name or starts a number such as `.5`.
+    /// Reads a dot, which either qualifies a name, as in `t.a`, or starts a number, as in `.5`.
+    /// Fails where the server could read it differently than this lexer.
     fn read_dot(&mut self) -> Result<(), OpaqueReason> {
         let next_byte = self.after(1).first();
         let follows_name = self.is_last_token_a_name();
 
-        // Only an unquoted name that touches the dot makes the digits after it a name too.
+        // A name can start with a digit, so `t.5a` is a column of `t`, whereas `t .5` has a number.
+        // The digits are a name only if a name directly precedes the dot, and that case is refused
+        // if the preceding name is quoted.
         if next_byte.is_some_and(u8::is_ascii_digit) {
             let dot_offset = self.tokens.sql.len();
             let touches_previous =

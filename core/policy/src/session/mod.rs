@@ -50,7 +50,7 @@ impl PolicyContext<'_> {
     }
 
     /// Returns true if the rows that a statement changes must be counted before they commit (E11).
-    /// The edge does this by running the statement in a transaction.
+    /// The edge proxy does this by running the statement in a transaction, which it can roll back.
     #[must_use]
     pub fn measures_changes(&self, facts: &StatementFacts, limits: &Limits) -> bool {
         use StatementKind as K;
@@ -72,16 +72,19 @@ impl PolicyContext<'_> {
             return true;
         }
 
-        // Some commands cannot run in a transaction. This matters only for a single statement,
-        // because the server runs several statements in one transaction anyway.
+        // Some DDL and utility commands, such as VACUUM, cannot run in a transaction. This matters
+        // only for a single statement, because the server runs several in one transaction anyway.
         let is_utility =
             |kind: &K| kind.is_modifying() && !matches!(kind, K::Create | K::Alter | K::AlterNew);
-        let is_command = facts.has_permanent_ddl() || facts.kinds.iter().any(is_utility);
-        if is_command && facts.statements == 1 {
+        let may_reject_transaction =
+            facts.has_permanent_ddl() || facts.kinds.iter().any(is_utility);
+        if may_reject_transaction && facts.statements == 1 {
             return false;
         }
 
-        // An opaque function that policy has permitted can change anything, if it is executed.
+        // No change of rows is visible here, but a function that the analysis cannot see into (an
+        // opaque one) could make any. It runs only if the statement evaluates expressions, and is
+        // not merely being prepared.
         let is_opaque = !facts.opaque.is_empty();
         let has_expressions =
             has_any_kind(&[K::Select, K::CopyOut, K::Explain, K::Create, K::Alter, K::AlterNew]);

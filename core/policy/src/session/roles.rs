@@ -60,8 +60,10 @@ pub fn authorize_connection(
     Ok(Limits::default())
 }
 
-/// Returns the role to which the database maps `actor`, or `None` if the session keeps the role
-/// with which the edge logs in.
+/// Returns the database role as which the session of `actor` must run. `None` means that it keeps
+/// the role with which the edge proxy logs in. Fails if the mappings give the actor no role.
+///
+/// `delegated` is set if the actor works on behalf of someone else.
 pub fn mapped_role(
     database: &Database,
     actor: &Actor,
@@ -73,8 +75,8 @@ pub fn mapped_role(
         return Ok(None);
     }
 
-    // Any user can delegate to any agent, so a delegation gets the role of its person and never
-    // the agent's own. That person is the first in the agent's chain.
+    // Any user can delegate to any agent, so using the agent's role would let every user gain it.
+    // The role is therefore that of the person who delegated, who is first in `actor.chain`.
     let delegator = match actor.chain.split_first() {
         Some((principal, chain)) if delegated.is_some() => {
             Some(Actor { principal: principal.clone(), chain: chain.to_vec() })
@@ -98,6 +100,9 @@ pub fn mapped_role(
 
 /// Returns the rule ID and denial if the statement could run as a role other than the session's
 /// mapped role. `reported_role` is the current role according to the database.
+///
+/// The edge proxy logs in with its own account and then switches to the role that is mapped to the
+/// user. Leaving that role could give the user more privileges.
 pub(crate) fn role_change_denial(
     mapped_role: Option<&str>,
     reported_role: &str,

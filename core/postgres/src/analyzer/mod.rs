@@ -83,23 +83,29 @@ impl<'a> Analyzer<'a> {
 
     /// Records a write to `columns` of a relation and of its partitions, parents and children.
     /// `only` is true if the statement excludes the descendants with `ONLY`.
+    ///
+    /// If the write can have effects that the analysis cannot see, the statement is marked as
+    /// opaque.
     pub(crate) fn record_write(&mut self, relation: &Relation, columns: &[String], only: bool) {
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
 
-        // The triggers of all relatives matter: a write to a parent fires those of its partitions,
-        // and partitions inherit the parent's. They can be analysed only if the snapshot has them.
-        let relatives = relatives_sharing_rows(resolver.catalog, relation, only);
+        // A write can fire the triggers of any related table: a write to a parent fires those of
+        // its partitions, and partitions inherit the parent's. Triggers can be analysed only if the
+        // catalog snapshot has their code.
+        let related_tables = relatives_sharing_rows(resolver.catalog, relation, only);
         let is_code_unknown = !resolver.catalog.is_implicit_code_loaded();
 
         // EXPLAIN without ANALYZE only plans the write, so it counts as a read without any column.
         if clause.is_plan_only {
-            for member in relatives {
-                // Rules affect even a statement that is only planned.
-                if member.has_triggers && (is_code_unknown || resolver.has_rules(member)) {
-                    collector.mark_opaque(unanalyzed_triggers(member));
+            for table in related_tables {
+                // No trigger fires, but a rewrite rule affects even a statement that is only
+                // planned. `has_triggers` covers rules too.
+                if table.has_triggers && (is_code_unknown || resolver.has_rules(table)) {
+                    collector.mark_opaque(unanalyzed_triggers(table));
                 }
             }
             collector.record_read(relation, &[], only, resolver, clause);
+            // The pass that applies masks need not follow the view here.
             let is_rewriting = rewriter.masks.is_some();
             if !is_rewriting {
                 self.record_view_reads(relation);
@@ -116,12 +122,13 @@ impl<'a> Analyzer<'a> {
             collector.invalidate_name_resolution(script);
         }
 
-        for member in relatives {
-            add_column_uses(&mut collector.writes, member, columns);
-            if member.has_triggers && is_code_unknown {
-                collector.mark_opaque(unanalyzed_triggers(member));
+        for table in related_tables {
+            add_column_uses(&mut collector.writes, table, columns);
+            if table.has_triggers && is_code_unknown {
+                collector.mark_opaque(unanalyzed_triggers(table));
             }
         }
+        // A write to a view changes its base tables.
         if relation.kind == writ_model::RelationKind::View {
             self.record_base_writes(relation, columns);
         }
@@ -135,8 +142,11 @@ impl<'a> Analyzer<'a> {
         self.clause.writing_view = false;
     }
 
-    /// Records a read of one column of a FROM item or write target, or of all its columns if
-    /// `column` is `None`. Refuses reads of a target's masked columns (see `mask`).
+    /// Records a read of one column of `entry`, or of all its columns if `column` is `None`. An
+    /// entry is a FROM item, or a target: a relation that the statement modifies or puts in a
+    /// definition.
+    ///
+    /// A masked column can be read through a FROM item, but a read through a target is refused.
     pub(crate) fn record_entry_read(&mut self, entry: &RangeEntry, column: Option<&str>) {
         let Self { resolver, collector, clause, .. } = self;
         // The reads of a subquery, CTE or function were recorded where it was defined.
@@ -152,18 +162,20 @@ impl<'a> Analyzer<'a> {
         };
         collector.record_read(relation, &read_columns, *only, resolver, clause);
 
-        // The pass that checks a rewrite also lists the reads that the SQL makes directly.
+        // After masking, a separate pass verifies the rewritten SQL. Only that pass sets
+        // `references`, to list the reads that the SQL makes directly and not through a view.
         if let Some(references) = &mut collector.references
             && !resolver.is_inside_view()
         {
             references.note_read(relation, &read_columns, *only, entry.target);
         }
 
-        // The rewrite masks a relation by replacing it with a subselect. That is not possible for
-        // a target, so a read of a target's masked columns must be refused.
+        // Masking replaces a FROM item with a subquery that hides the real values. A target cannot
+        // be replaced, so its real values would be read.
         if !entry.target {
             return;
         }
+        // A write to a view may read columns that depend on no masked column of the base table.
         let is_view = relation.kind == writ_model::RelationKind::View;
         if is_view && self.may_read_columns_in_view_write(relation, &read_columns) {
             return;
@@ -242,8 +254,9 @@ impl FactCollector {
         script.names_changing = true;
     }
 
-    /// Resolves a relation name at this point of the query string. Marks the statement as opaque if
-    /// the result is uncertain.
+    /// Returns the relation that a name refers to at this point of the query string. If the name is
+    /// unknown, or the server could resolve it differently, also marks the statement as opaque,
+    /// which means that its effects are not known.
     pub(crate) fn resolve_relation<'a>(
         &mut self,
         relation: &pb::RangeVar,
@@ -260,10 +273,13 @@ impl FactCollector {
         if resolved == ResolvedRelation::Unknown && is_unqualified && resolver.is_inside_view() {
             resolved = resolver.resolve_if_unique_in_any_schema(name);
         }
+        // Remember the schema, so that it can be written into the SQL that the server receives.
         resolver.qualify_relation(relation, resolved, script, self, clause);
         self.named_relations.extend(NamedRelation::new(resolved, name));
 
-        // An earlier statement may have changed the search path or the temporary relations.
+        // The name was resolved with the session's state from before the query string. An earlier
+        // statement may have changed the search path or the temporary relations since then, which
+        // makes the result stale. `record_stale_name` marks the statement as opaque.
         let depends_on_session = is_unqualified || schema.starts_with("pg_temp");
         let is_stale = script.names_changed && depends_on_session;
         self.uses_stale_name |= is_stale;
@@ -272,8 +288,9 @@ impl FactCollector {
         if is_stale {
             self.record_stale_name(name);
         } else if script.is_new_relation(schema, name) {
-            // The relation that this statement creates is treated like a temporary one. If another
-            // relation has its name, the name could mean either.
+            // The statement refers to the relation that it creates, which the catalog cannot have
+            // yet. It is treated like a temporary one. If the catalog does have the name, either
+            // relation could be meant.
             if !exists {
                 return ResolvedRelation::Temporary;
             }
@@ -407,10 +424,14 @@ impl<'a> NameResolver<'a> {
 
 impl Analyzer<'_> {
     /// Records the code that an expression node runs without a function call, such as operators,
-    /// casts and column defaults. The node's children are not visited.
+    /// casts and column defaults. Users can define such code, so it must be checked like a
+    /// function.
+    ///
+    /// The node's children are not visited.
     fn record_node_implicit_code(&mut self, node: &NodeEnum) {
         match node {
             NodeEnum::AExpr(expression) => {
+                // `references` is set only in the pass that verifies SQL after masking.
                 if let Some(references) = &mut self.collector.references {
                     references.note_equality(expression);
                 }
@@ -479,11 +500,15 @@ fn update_relation_uses(
 
 impl Visitor for Analyzer<'_> {
     /// Analyses one node of the parse tree, and its children.
+    ///
+    /// The same traversal serves three passes: one collects facts for policy, one rewrites the tree
+    /// to mask columns, and one verifies the rewritten SQL.
     fn node(&mut self, node: &mut Node) {
         let Some(inner) = node.node.as_mut() else { return };
         match inner {
             NodeEnum::ColumnRef(column) => {
-                // The pass that checks a rewrite attributes each read to the current reference.
+                // Resolving the column records the reads that it makes. Only the verifying pass
+                // has `references`, and it attributes those reads to `current`.
                 if let Some(references) = &mut self.collector.references {
                     let parts = parse::strings(&column.fields);
                     references.current =
@@ -494,7 +519,8 @@ impl Visitor for Analyzer<'_> {
                     references.current = None;
                 }
 
-                // In a rewriting pass, resolving the column can produce a replacement for it.
+                // In the rewriting pass, `resolve_column` can leave an expression in `replacement`
+                // that must take the place of this reference.
                 if let Some(replacement) = self.rewriter.replacement.take() {
                     *inner = replacement;
                     self.rewriter.is_changed = true;
@@ -521,10 +547,13 @@ impl Visitor for Analyzer<'_> {
             | NodeEnum::JsonTable(_)
             | NodeEnum::JoinExpr(_) => self.analyze_from_item(node),
             other => {
+                // Any other node can run code without a call: through an operator or a cast, or
+                // because an older server reads its syntax as a function call.
                 self.record_syntax_as_old_server_call(other);
                 self.record_node_implicit_code(other);
 
-                // A kind of node that the visitor does not know makes the statement opaque.
+                // An unknown kind of node could hide anything, so the statement is marked as
+                // opaque.
                 if let Err(node_kind) = visit_node_children(other, self) {
                     self.collector.mark_opaque(OpaqueReason::UnknownNode(node_kind.to_owned()));
                 }

@@ -105,10 +105,13 @@ impl ColumnReferences {
         }
     }
 
-    /// Notes the write-back guards in the `value` that a SET list assigns to `column`. A guard has
-    /// the form `CASE WHEN … THEN column ELSE … END`, and so can keep the column's current value.
+    /// Finds the write-back guards in the `value` that a SET list assigns to `column`, and records
+    /// the location of each one's reference to that column in `self.guards`.
     ///
-    /// `position` is the index of the column's value, if `value` is a subquery with several.
+    /// A guard is `CASE WHEN … THEN column ELSE … END`. It keeps the column's real value when a
+    /// client writes back a mask that it read earlier.
+    ///
+    /// `position` selects the output column if `value` is a subquery, and is otherwise unused.
     fn note_guard(&mut self, value: Option<&Node>, column: &str, position: usize) {
         const SINGLE_VALUE: usize = 0;
         let Some(value) = value else { return };
@@ -128,6 +131,7 @@ impl ColumnReferences {
                 let position = usize::try_from(assignment.colno - 1).unwrap_or(usize::MAX);
                 self.note_guard(assignment.source.as_deref(), column, position);
             }
+            // The assigned value is one item of the subquery's select list.
             Some(NodeEnum::SubLink(subquery)) => {
                 let output = subquery_output(subquery, position);
                 self.note_guard(output, column, SINGLE_VALUE);

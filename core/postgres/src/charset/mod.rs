@@ -265,7 +265,8 @@ impl EncodingSpec {
     /// Decodes the non-ASCII character at the start of `input` as PostgreSQL does, and returns it
     /// with its length in bytes. Returns `None` if PostgreSQL has no such character.
     ///
-    /// `whatwg_encoding` is the closest encoding of the WHATWG standard, which differs in places.
+    /// `whatwg_encoding` is the closest encoding of the WHATWG standard, and does most of the work.
+    /// The other steps handle the places where PostgreSQL differs from it.
     fn decode_char(
         &self,
         whatwg_encoding: &'static Encoding,
@@ -274,7 +275,8 @@ impl EncodingSpec {
         let length = self.first_char_len(input);
         let bytes = input.get(..length)?;
 
-        // A table lists codes that PostgreSQL maps differently. A code is the bytes, big-endian.
+        // An override is a range of codes that PostgreSQL maps to consecutive characters, or to
+        // none if it has no `first_character`. A code is the bytes as one big-endian number.
         let code = bytes.iter().fold(0_u32, |code, byte| code << 8 | u32::from(*byte));
         if let Some(range) = self.find_override(code) {
             let first_character = range.first_character?;

@@ -111,18 +111,23 @@ fn subcommand_retention(command: &pb::AlterTableCmd) -> DataRetention {
 }
 
 impl Analyzer<'_> {
-    /// Analyses ALTER TABLE, and the statements that share its syntax, such as ALTER INDEX.
+    /// Analyses ALTER TABLE, and the statements that share its syntax, such as ALTER INDEX. For
+    /// each subcommand, records the row values that it can reveal and the names that it changes.
+    ///
+    /// In the closures, `walk` is this analyser. `children(walk)` analyses the expressions of a
+    /// field.
     pub(crate) fn analyze_alter_table(&mut self, alter: &mut pb::AlterTableStmt) {
         let Self { resolver, collector, clause, .. } = self;
         collector.add_kind(Kind::Alter, clause);
 
-        // The snapshot does not include indexes, so only an index's name is recorded.
+        // The catalog snapshot has no indexes, so nothing but the name is known about one.
         let table_name = alter.relation.as_ref();
         let is_index = collector.record_name_if_alter_index(alter.objtype(), table_name, resolver);
         if is_index {
             collector.record_additive_ddl(clause);
             return;
         }
+        // ALTER TYPE has this syntax too. With CASCADE, it is marked as not analysable.
         check_type_cascade(alter, collector);
 
         let renames_columns = false;
@@ -134,7 +139,8 @@ impl Analyzer<'_> {
             let Some(NodeEnum::AlterTableCmd(command)) = command.node.as_mut() else { continue };
             added_columns.extend(added_column_name(command).map(str::to_owned));
 
-            // Record what the subcommand reads from existing rows.
+            // Record what the subcommand reads from existing rows. `retention` says what becomes of
+            // those values, which decides whether a read of a masked column can be accepted.
             let retention = subcommand_retention(command);
             self.with_retention(retention, |walk| walk.record_subcommand_reads(table, command));
 
@@ -154,6 +160,7 @@ impl Analyzer<'_> {
                 walk.analyze_table_element(definition);
             });
 
+            // Inheritance and partitioning involve the rows of a second table.
             match command.subtype() {
                 // A table that is not in the snapshot may be temporary.
                 T::AtAddInherit if table.is_none() => self.collector.refuse_temp_inheritance(),
@@ -170,6 +177,7 @@ impl Analyzer<'_> {
             script.record_subcommand_change(command, collector, clause);
         }
 
+        // With IF EXISTS, an unknown table is accepted if no subcommand could reveal its rows.
         apply_if_exists(alter, &mut self.collector);
     }
 
@@ -205,8 +213,10 @@ impl Analyzer<'_> {
         self.record_unmaskable_read(Some(parent), &columns);
     }
 
-    /// Records the columns of existing rows that an ALTER TABLE subcommand reads. `table` is `None`
-    /// if the catalog snapshot does not have it.
+    /// Records the columns of existing rows that an ALTER TABLE subcommand reads. No mask applies
+    /// to such a read, and an error message can quote the real value.
+    ///
+    /// `table` is `None` if the catalog snapshot does not have it.
     fn record_subcommand_reads(
         &mut self,
         table: Option<&Relation>,
@@ -223,7 +233,8 @@ impl Analyzer<'_> {
         {
             let definition = command.def.as_deref();
             if self.script.is_widening_type_change(table, column, definition, &self.resolver) {
-                // The USING expression is only the column itself, so it does not count as a read.
+                // A USING expression can only be the column or a cast of it here. It is removed
+                // from the tree, so that the later analysis does not count it as a read.
                 remove_using_expression(command);
                 return;
             }
@@ -251,8 +262,11 @@ impl FactCollector {
 }
 
 impl ScriptEffects {
-    /// Records whether an ALTER TABLE subcommand may change what the names in function bodies
-    /// refer to.
+    /// Records that an ALTER TABLE subcommand changes the catalog.
+    ///
+    /// Function bodies are analysed against the catalog as it was before the statement. A
+    /// subcommand that may change what their names refer to invalidates that analysis, and is
+    /// recorded as a redefinition. Any other one is recorded as additive.
     fn record_subcommand_change(
         &mut self,
         command: &pb::AlterTableCmd,

@@ -17,7 +17,8 @@ use crate::syntax_tree::nodes::is_relation_kind;
 use crate::syntax_tree::parse;
 
 impl ScriptEffects {
-    /// Records that the statement creates a relation, and how that affects later name resolution.
+    /// Records that the statement creates a relation: for policy in `collector`, and in `self` for
+    /// the resolution of later names in the query string.
     pub(crate) fn record_new_relation(
         &mut self,
         relation: &pb::RangeVar,
@@ -34,6 +35,8 @@ impl ScriptEffects {
         if clause.is_plan_only {
             return;
         }
+        // The catalog snapshot must be reloaded afterwards. `schema` is empty if there is none in
+        // which to create the relation.
         collector.add_session_effect(SessionEffect::Definitions);
         let schema = self.record_schema_of_new_relation(relation, resolver, collector, clause);
 
@@ -44,11 +47,14 @@ impl ScriptEffects {
             return;
         }
 
+        // The new name can change what other SQL refers to, by hiding a relation in a later schema
+        // of the search path.
         self.has_ddl = true;
         self.changed_names.insert(name.clone());
         collector.record_relation_shadowing(&schema, name, resolver, clause);
 
-        // With IF NOT EXISTS, success does not prove that this statement created the relation.
+        // `ddl.creates` lists only permanent relations that are certain to be new if the statement
+        // succeeds. With IF NOT EXISTS, success does not prove that.
         let is_certainly_new = !if_not_exists && !exists;
         let is_permanent = !schema.is_empty() && schema != "pg_temp";
         if is_certainly_new && is_permanent {
@@ -69,16 +75,20 @@ impl ScriptEffects {
         qualify::refuse_numbered_temp_schema(collector, &relation.schemaname);
         let schema = resolver.names.schema_of_new_relation(relation).to_owned();
 
-        // A qualifier makes the server use the schema that was determined here.
+        // The server must use the schema that was determined here, so it is written into the SQL
+        // before an unqualified name. CREATE TEMPORARY (persistence `t`) needs no schema.
         let has_temporary_keyword = relation.relpersistence == "t";
         if relation.schemaname.is_empty() && !has_temporary_keyword {
             qualify::add_qualifier(resolver, relation.location, &schema, self, clause);
         }
 
+        // The edge proxy tracks the session's search path and temporary relations. The `Names`
+        // effect makes it query them again.
         let is_temporary = schema == "pg_temp";
         if is_temporary || schema.is_empty() {
             collector.add_session_effect(SessionEffect::Names);
         }
+        // A temporary relation hides a permanent relation or a type of the same name.
         if is_temporary {
             check_temporary_name(&relation.relname, resolver, collector);
         } else {
@@ -124,8 +134,11 @@ impl ScriptEffects {
         }
     }
 
-    /// Analyses DDL that only adds a schema, a type or an enum label. Returns false, and records
-    /// nothing, for other statements.
+    /// Analyses DDL that only adds a schema, a type or an enum label, and records its kind and the
+    /// name that it defines.
+    ///
+    /// Returns true if it handled the statement. For any other statement it records nothing and
+    /// returns false, so that the caller analyses it.
     pub(crate) fn analyze_additive_ddl(
         &mut self,
         statement: &NodeEnum,
@@ -154,6 +167,8 @@ impl ScriptEffects {
                 }
             }
             NodeEnum::CreateRangeStmt(create) => {
+                // A range type can name functions to run, and is then more than a new name.
+                // `multirange_name` returns `None` for parameters that may do so.
                 let may_have_own_code = multirange_name(&create.params).is_none();
                 if may_have_own_code {
                     return false;
@@ -186,7 +201,8 @@ impl ScriptEffects {
             if drops_only_temporary(drop, resolver) { Kind::Discard } else { Kind::Drop };
         collector.add_kind(statement_kind, clause);
 
-        // PostgreSQL resolves all names before it drops anything.
+        // PostgreSQL resolves all names before it drops anything, so this does the same. The result
+        // has the schema that was found for each object, or an empty string.
         let resolved_schemas = self.resolve_drop_targets(drop, resolver, collector, clause);
         let object_type = drop.remove_type();
         for (object, resolved_schema) in drop.objects.iter().zip(resolved_schemas) {
@@ -208,6 +224,8 @@ impl ScriptEffects {
             }
         }
 
+        // After a drop, a name can refer to another object, both in the session's own SQL and in
+        // function bodies.
         collector.add_session_effect(SessionEffect::Names);
         self.record_redefinition(collector, clause);
     }

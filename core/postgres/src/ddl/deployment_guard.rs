@@ -51,15 +51,18 @@ pub struct GuardedEffects {
     pub is_unbounded: bool,
 }
 
-/// Returns the effects of a migration's SQL that `allowance` does not cover, such as dropped
-/// tables. Fails if the text cannot be parsed.
+/// Returns the effects of a migration's SQL that need a further approval: destroyed data, and
+/// changes to privileges or to the server. These are called guarded.
+///
+/// Effects that `allowance` has already approved are left out. Fails if the text cannot be parsed.
 pub fn guarded_effects(
     text: &str,
     catalog: &Catalog,
     names: &NameContext,
     allowance: &DeploymentAllowance,
 ) -> Result<GuardedEffects, OpaqueReason> {
-    // A text that is too large to parse usually consists of INSERTs, which are not guarded.
+    // A text that is too large to parse usually consists of INSERTs, which are not guarded. Remove
+    // them, and skip the parse if the rest cannot have a guarded statement either.
     let exceeds_limits = limits::check_and_estimate_depth(text).is_err();
     let without_inserts = exceeds_limits.then(|| limits::strip_insert_statements(text));
     let sql = without_inserts.as_deref().unwrap_or(text);
@@ -162,8 +165,12 @@ impl Visitor for ColumnNameSearch<'_> {
 }
 
 impl<'c> GuardScan<'c> {
-    /// Records the guarded effects of one statement, and how it changes the meaning of names in
-    /// later statements.
+    /// Adds to `self.effects` what one statement of a migration does that needs a further approval:
+    /// destroying data, changing privileges, or having effects that cannot be listed (unbounded
+    /// ones).
+    ///
+    /// Also tracks renames and changes to the search path, so that a later DROP is matched to the
+    /// right table.
     fn scan_statement(&mut self, statement: &NodeEnum) {
         use NodeEnum as N;
         match statement {
@@ -190,10 +197,12 @@ impl<'c> GuardScan<'c> {
                     matches!(name.as_str(), "search_path" | "role" | "session_authorization" | "");
                 self.is_path_known &= !may_change_path;
             }
+            // DISCARD can drop the temporary tables, which then no longer hide permanent ones.
             N::DiscardStmt(_) => self.temporary.clear(),
             // These can change the search path by calling set_config.
             N::SelectStmt(_) | N::DoStmt(_) | N::CallStmt(_) => self.is_path_known = false,
 
+            // CREATE SCHEMA can contain other statements, such as GRANT.
             N::CreateSchemaStmt(create) => {
                 let elements =
                     create.schema_elts.iter().filter_map(|element| element.node.as_ref());
@@ -267,10 +276,11 @@ impl<'c> GuardScan<'c> {
         }
     }
 
-    /// Returns true if the allowance covers the loss of a column, or of the whole table if `column`
-    /// is `None`.
+    /// Returns true if the deployment's approval (its allowance) covers dropping `column` of
+    /// `table`, or the whole table if `column` is `None`.
     fn is_drop_allowed(&self, table: &Relation, column: Option<&Column>) -> bool {
-        // The allowance may use the original name, or one that an earlier statement assigned.
+        // An earlier statement may have renamed the table or the column, and the allowance may use
+        // any of their names. An entry of `self.renamed` without a column renames the table.
         let mut table_names = vec![table.name.as_str()];
         let mut column_names = vec![column.map(|column| column.name.as_str())];
         for (new_name, renamed_table, renamed_column) in &self.renamed {
@@ -286,6 +296,7 @@ impl<'c> GuardScan<'c> {
             }
         }
 
+        // One allowed combination is enough. For a whole table, the only column name is `None`.
         for table_name in table_names {
             for column_name in &column_names {
                 if self.allowance.allows_drop(&table.schema, table_name, *column_name) {

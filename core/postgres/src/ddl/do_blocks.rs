@@ -12,8 +12,10 @@ use crate::syntax_tree::nodes::plpgsql_do_block_body;
 use crate::syntax_tree::{limits, parse};
 
 impl Analyzer<'_> {
-    /// Analyses the statements of a DO block. Returns false if the block may contain anything but
-    /// simple DDL.
+    /// Analyses a DO block that contains only simple DDL, as if its statements stood by themselves.
+    ///
+    /// Returns false if the block may contain anything else, so that the caller must treat its
+    /// effects as unknown. Returns true if the caller has nothing more to do.
     pub(crate) fn analyze_do_block(&mut self, block: &pb::DoStmt) -> bool {
         let Some((body_location, body)) = plpgsql_do_block_body(block) else { return false };
         let Some((sql_offset, sql)) = extract_do_block_statements(body) else { return false };
@@ -24,7 +26,8 @@ impl Analyzer<'_> {
             return false;
         }
 
-        // If the stack is too small, the whole analysis is repeated on a larger one.
+        // If the stack is too small to parse the block, `too_deep` makes the whole analysis start
+        // again on a larger one. The result of this pass is then discarded.
         let Ok(depth) = limits::check_and_estimate_depth(sql) else { return false };
         if !parse::fits_on_stack(depth) {
             self.resolver.too_deep = true;
@@ -36,8 +39,9 @@ impl Analyzer<'_> {
             return false;
         }
 
-        // The analysis notes where names need a schema qualifier. Positions in the block are
-        // relative to `sql`, so they are collected apart from those of the outer query.
+        // The analysis notes the offset of each name before which a schema must be inserted.
+        // Offsets in the block are relative to `sql`, so those of the outer query are set aside
+        // meanwhile.
         let outer_qualifiers = std::mem::take(&mut self.resolver.qualifiers.names);
         for statement in tree.stmts.iter_mut().filter_map(|raw| raw.stmt.as_deref_mut()) {
             self.analyze_statement(statement);
@@ -45,6 +49,7 @@ impl Analyzer<'_> {
         let qualifiers = &mut self.resolver.qualifiers;
         let block_qualifiers = std::mem::replace(&mut qualifiers.names, outer_qualifiers);
 
+        // Store the block's offsets relative to its body, together with the location of that body.
         for (name_offset, schema) in block_qualifiers {
             let offset_in_body = sql_offset + name_offset;
             qualifiers.in_blocks.insert((body_location, offset_in_body), schema);
@@ -66,8 +71,9 @@ fn is_simple_ddl(statement: &NodeEnum) -> bool {
     }
 }
 
-/// Returns the offset and the text of the statements in a DO block of this form:
-/// `BEGIN …; [EXCEPTION WHEN a OR b THEN NULL;] END`. Returns `None` for any other block.
+/// Returns the offset in `body` and the text of the statements of a DO block, if the block has the
+/// form `BEGIN …; [EXCEPTION WHEN a OR b THEN NULL;] END` and each statement is a CREATE or an
+/// ALTER. Returns `None` for any other block.
 fn extract_do_block_statements(body: &str) -> Option<(usize, &str)> {
     let tokens = scan_without_comments(body)?;
 
@@ -82,18 +88,23 @@ fn extract_do_block_statements(body: &str) -> Option<(usize, &str)> {
     }
 
     // An exception handler is accepted only if it does nothing.
-    let mut statements = content;
-    let starts_handler = |pair: &[BlockToken<'_>]| matches!(pair, [semicolon, keyword] if semicolon.is(";") && keyword.is("exception"));
-    if let Some(semicolon_index) = content.windows(2).position(starts_handler) {
-        let (before_handler, handler) = content.split_at(semicolon_index + 1);
-        if !is_empty_handler(handler) {
-            return None;
+    let starts_handler = |pair: &[BlockToken<'_>]| match pair {
+        [semicolon, keyword] => semicolon.is(";") && keyword.is("exception"),
+        _ => false,
+    };
+    let statements = match content.windows(2).position(starts_handler) {
+        Some(semicolon_index) => {
+            let (before_handler, handler) = content.split_at(semicolon_index + 1);
+            if !is_empty_handler(handler) {
+                return None;
+            }
+            before_handler
         }
-        statements = before_handler;
-    }
+        None => content,
+    };
 
-    // PL/pgSQL treats a statement that does not start with one of its own keywords as SQL, up to
-    // the semicolon.
+    // PL/pgSQL passes a statement that starts with CREATE or ALTER to the SQL parser, up to the
+    // semicolon. Such statements therefore mean the same outside the block.
     let [first, .., last] = statements else { return None };
     let has_only_ddl = statements.split_inclusive(|token| token.is(";")).all(is_create_or_alter);
     if !has_only_ddl || !last.is(";") {

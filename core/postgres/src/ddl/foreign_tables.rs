@@ -15,6 +15,9 @@ use crate::names::search_path::ResolvedRelation;
 
 impl FactCollector {
     /// Records DDL after which a foreign table may show different remote rows or columns.
+    ///
+    /// Masks apply to local column names. Pointing a local column at another remote one could
+    /// therefore expose a masked column without its mask.
     pub(crate) fn check_remote_source_ddl(
         &mut self,
         definition: Option<&NodeEnum>,

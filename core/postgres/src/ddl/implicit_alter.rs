@@ -145,8 +145,11 @@ impl NameResolver<'_> {
 }
 
 impl ScriptEffects {
-    /// Records the name of a new index. Also records an ALTER of its table if the index can reject
-    /// rows, because it is UNIQUE or because its expression or predicate can fail.
+    /// Records the name of a new index on `relation`.
+    ///
+    /// An index can make other sessions' writes fail, if it is UNIQUE or if its expression or
+    /// predicate can raise an error. Creating such an index is therefore also recorded as an ALTER
+    /// of the table.
     pub(crate) fn record_alter_if_index_can_reject(
         &mut self,
         relation: &pb::RangeVar,
@@ -201,11 +204,13 @@ impl ScriptEffects {
             _ => resolver.names.schema_of_new_relation(table).to_owned(),
         };
 
-        // A temporary name takes precedence over permanent relations and types.
+        // The index of a temporary table is temporary too, and PostgreSQL searches temporary names
+        // first. It is reported if it would hide a permanent relation or a type.
         if schema == "pg_temp" || is_temporary(&table.schemaname, &table.relname, resolver) {
             check_temporary_name(name, resolver, collector);
         }
 
+        // A permanent index can hide a relation in a later schema of the search path.
         self.changed_names.insert(name.to_owned());
         collector.record_relation_shadowing(&schema, name, resolver, clause);
     }

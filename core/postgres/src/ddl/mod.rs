@@ -34,8 +34,11 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 
 impl Analyzer<'_> {
-    /// Runs `work` with the columns of `relation` in scope, as for CHECK, USING and index
-    /// expressions. `retention` is the use that the expressions make of the data that they read.
+    /// Runs `work` so that column names resolve to the columns of `relation`, as they do in CHECK,
+    /// USING and index expressions. With `None`, no columns are added to the scope.
+    ///
+    /// `retention` says what becomes of the values that `work` reads, such as whether they are
+    /// stored.
     pub(crate) fn with_relation_scope(
         &mut self,
         relation: Option<&pb::RangeVar>,
@@ -49,6 +52,7 @@ impl Analyzer<'_> {
             target = Some(entry);
         }
 
+        // The entries that are pushed here are removed again when the closure returns.
         self.with_query_level(|walk| {
             if let Some(target) = target {
                 // Triggers and rules can also refer to the row as OLD or NEW. An unqualified column
@@ -152,13 +156,15 @@ impl Analyzer<'_> {
     }
 
     /// Analyses a statement that changes an object's name, schema, owner, comment or security
-    /// label. Passes any other DDL on.
+    /// label, and records its kind and the objects that it affects. Passes any other DDL to the
+    /// next analyser.
     fn analyze_metadata_change(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::RenameStmt(rename)) => self.analyze_rename(rename),
             Some(NodeEnum::AlterObjectSchemaStmt(alter)) => {
                 self.collector.add_kind(Kind::Alter, &self.clause);
-                // In a function body, later statements would read the columns under the new name.
+                // Masks apply by name. In a function body, later statements could read the moved
+                // table unmasked under its new schema, so the move counts as renaming its columns.
                 let renames_columns = self.clause.in_body;
                 let moved = self.record_altered_relation(alter.relation.as_ref(), renames_columns);
 
@@ -171,6 +177,7 @@ impl Analyzer<'_> {
                     collector.record_relation_shadowing(new_schema, name, resolver, clause);
                 }
                 collector.record_object_name(alter.object.as_deref());
+                // The move can change what the names in function bodies refer to.
                 script.record_redefinition(collector, clause);
             }
             Some(NodeEnum::AlterOwnerStmt(alter)) => {
@@ -194,10 +201,14 @@ impl Analyzer<'_> {
 
     /// Analyses CREATE TABLE: the relations that it uses, the names that it adds, and its
     /// expressions.
+    ///
+    /// In the closures, `walk` is this analyser. `children(walk)` analyses the expressions of a
+    /// field.
     fn analyze_create_table(&mut self, create: &mut pb::CreateStmt) {
         self.collector.add_kind(Kind::Create, &self.clause);
 
-        // For a new partition, PostgreSQL also scans the parent's default partition.
+        // Record the parents that INHERITS or PARTITION OF names. For a new partition, PostgreSQL
+        // also scans the rows of the parent's default partition.
         let is_partition = create.partbound.is_some();
         for parent_node in &create.inh_relations {
             let Some(NodeEnum::RangeVar(parent_name)) = &parent_node.node else { continue };
@@ -214,6 +225,8 @@ impl Analyzer<'_> {
                 self.analyze_table_element(element);
             }
         }
+
+        // The types of the columns can run code, such as the constraints of a domain.
         self.code.record_column_types(&create.table_elts);
         create.of_typename.children(self);
 
@@ -273,6 +286,7 @@ impl Analyzer<'_> {
                     if columns.is_empty() {
                         columns = resolver.primary_key_columns(table.as_ref());
                     }
+                    // PostgreSQL makes this check on the real values, so no mask can apply.
                     self.with_retention(DataRetention::Code, |walk| {
                         walk.record_unmaskable_read(table.as_ref(), &columns)
                     });
@@ -293,6 +307,7 @@ impl Analyzer<'_> {
                 }
                 self.with_unknown_columns(|walk| partition.bound.children(walk));
             }
+            // Anything else is a plain expression.
             _ => self.node(element),
         }
     }
@@ -318,11 +333,16 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Analyses CREATE INDEX, including what the index can reveal about the table's rows.
+    /// Analyses CREATE INDEX. An index is built from the real values of a table, so this also
+    /// records what it can reveal about masked columns.
+    ///
+    /// In the closures, `walk` is this analyser. A `DataRetention` says what becomes of the values
+    /// that are read, and `children(walk)` analyses the expressions of a field.
     fn analyze_create_index(&mut self, index: &mut pb::IndexStmt) {
         let Self { resolver, script, collector, clause, .. } = self;
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(index.idxname.clone());
+        // The catalog snapshot must be reloaded afterwards.
         collector.add_session_effect(SessionEffect::Definitions);
 
         // The index of a temporary table is temporary too, so its name can hide another object.
@@ -383,6 +403,8 @@ impl Analyzer<'_> {
         let Self { resolver, script, collector, clause, .. } = self;
         let name = name?;
         qualify::refuse_numbered_temp_schema(collector, &name.schemaname);
+        // Policy sees the name in `defines`. `changed_names` is used to find the stored code that
+        // mentions the relation, because the change can affect that code too.
         collector.facts.defines.insert(name.relname.clone());
         script.changed_names.insert(name.relname.clone());
 
@@ -390,7 +412,7 @@ impl Analyzer<'_> {
         let relation = collector.record_relation_use(name, resolver, script, clause)?;
         let skip_descendants = false;
         if clause.is_plan_only {
-            // Nothing is changed, so the use counts as a read without columns.
+            // Under EXPLAIN nothing is changed, so the use counts as a read without columns.
             collector.record_read(&relation, &[], skip_descendants, resolver, clause);
         } else {
             for member in relatives_sharing_rows(resolver.catalog, &relation, skip_descendants) {
@@ -399,7 +421,8 @@ impl Analyzer<'_> {
             collector.record_inheritance_tree_ddl(&relation, resolver);
         }
 
-        // Masks apply by name, so a column could be read unmasked under its new name.
+        // Masks apply by name, so a column could be read unmasked under its new name. The rename
+        // therefore counts as reading the real values of all columns.
         if renames_columns {
             let columns = all_columns(Some(&relation));
             self.record_unmaskable_read(Some(&relation), &columns);
@@ -460,7 +483,8 @@ impl Analyzer<'_> {
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(name_parts.join("."));
 
-        // OR REPLACE counts as an ALTER if any user-defined function has this name.
+        // OR REPLACE can change what other users' calls do, so it counts as an ALTER. Argument
+        // types are not compared, so any user-defined function of this name is enough.
         let name = name_parts.pop().unwrap_or_default();
         let exists =
             resolver.catalog.functions_named(&name).any(|function| function.oid >= FIRST_USER_OID);
@@ -473,13 +497,15 @@ impl Analyzer<'_> {
         collector.record_function_settings(&create.options, clause);
         collector.record_creation_schema(&create.funcname);
 
-        // The constraints of the return type apply to its results.
+        // The return type can run code on each result, such as the constraints of a domain.
         if let Some(return_type) = &create.return_type {
             code.record_type_use(return_type, resolver, collector);
         }
 
-        // The parameters and an SQL-standard body are part of the parse tree. A reference to a
-        // parameter looks like a column of no relation.
+        // The parameters and an SQL-standard body are part of the parse tree, so `children`
+        // analyses their expressions. A reference to a parameter looks like a column of no
+        // relation, so unknown columns are accepted. The function could keep whatever it reads
+        // (`Rows`).
         self.with_unknown_columns(|walk| {
             walk.with_retention(DataRetention::Rows, |walk| {
                 create.parameters.children(walk);
@@ -549,8 +575,11 @@ impl NameResolver<'_> {
 }
 
 impl FactCollector {
-    /// Records the name in an ALTER INDEX statement. Returns true only if the statement is ALTER
-    /// INDEX and the name cannot refer to another kind of relation.
+    /// Records the name in an ALTER INDEX statement, and does nothing for any other `kind` of
+    /// object.
+    ///
+    /// Returns true if the name is certain not to be that of a table or a view. The caller can then
+    /// skip its checks on relations.
     pub(crate) fn record_name_if_alter_index(
         &mut self,
         kind: pb::ObjectType,
@@ -567,8 +596,8 @@ impl FactCollector {
         self.facts.defines.insert(name.clone());
         qualify::refuse_numbered_temp_schema(self, schema);
 
-        // ALTER INDEX … RENAME accepts any relation. The snapshot does not include indexes, so a
-        // name that it knows belongs to something else.
+        // PostgreSQL lets ALTER INDEX … RENAME rename any relation. The catalog snapshot has no
+        // indexes, so a name that it does have belongs to something else.
         if schema.is_empty() {
             // Writ cannot add a schema to an index's name, so every schema must be searched.
             return !qualify::is_relation_name_in_use(resolver, name);

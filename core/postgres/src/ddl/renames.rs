@@ -10,7 +10,11 @@ use crate::names::scope::{all_columns, relatives_sharing_rows};
 use crate::syntax_tree::parse;
 
 impl Analyzer<'_> {
-    /// Analyses ALTER … RENAME.
+    /// Analyses ALTER … RENAME. Masks and policy refer to objects by name, so this records which
+    /// names change.
+    ///
+    /// A rename that may change what the names in function bodies refer to is recorded as a
+    /// redefinition, and any other as additive DDL.
     pub(crate) fn analyze_rename(&mut self, rename: &pb::RenameStmt) {
         use pb::ObjectType as O;
         let Self { resolver, script, collector, clause, .. } = self;
@@ -21,7 +25,8 @@ impl Analyzer<'_> {
         collector.add_kind(Kind::Alter, clause);
         collector.record_object_name(rename.object.as_deref());
         collector.facts.defines.insert(new_name.clone());
-        // The object may be a schema of the search path, or a temporary relation.
+        // The object may be a schema of the search path or a temporary relation, so the edge proxy
+        // must query the session's names again afterwards.
         collector.add_session_effect(SessionEffect::Names);
 
         // The snapshot does not include indexes, so only an index's names are recorded.
@@ -46,13 +51,15 @@ impl Analyzer<'_> {
                 self.record_altered_relation(relation, renames_columns);
                 self.collector.record_additive_ddl(&self.clause);
 
-                // The index of a key is renamed with it.
+                // The index of a key is renamed with its constraint. On a temporary table, the new
+                // name could then hide a permanent relation.
                 if object_type == O::ObjectTabconstraint {
                     check_new_temporary_name(rename, &self.resolver, &mut self.collector);
                 }
             }
             _ => {
-                // A composite type is a relation.
+                // A composite type is a relation, so its new name can change what a table name
+                // means.
                 if object_type == O::ObjectType {
                     script.changed_names.insert(new_name.clone());
                 }

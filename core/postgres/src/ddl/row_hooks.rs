@@ -9,8 +9,11 @@ use crate::analyzer::state::DataRetention;
 use crate::syntax_tree::visitor::Children;
 
 impl Analyzer<'_> {
-    /// Analyses DDL for policies, triggers and rules, which have conditions over the rows of one
-    /// relation.
+    /// Analyses DDL for row security policies, triggers and rewrite rules. Each has expressions
+    /// that PostgreSQL later evaluates on the real rows of one relation.
+    ///
+    /// `with_relation_scope` puts that relation's columns in scope, and `children(walk)` analyses
+    /// the expressions of a field.
     pub(crate) fn analyze_policy_trigger_or_rule(&mut self, node: &mut Node) {
         let Self { resolver, script, collector, clause, .. } = self;
         match node.node.as_mut() {
@@ -49,7 +52,8 @@ impl Analyzer<'_> {
                     // A rule changes the effect of everyone's statements on the relation.
                     collector.add_kind(Kind::Alter, clause);
 
-                    // If OLD and NEW are rows of a view, the rule reads its base relations.
+                    // If OLD and NEW are rows of a view, the rule reads its base relations. The
+                    // pass that applies masks need not record that.
                     let is_rewriting = self.rewriter.masks.is_some();
                     if !is_rewriting {
                         self.record_view_reads(&relation);
@@ -67,7 +71,8 @@ impl Analyzer<'_> {
             _ => {}
         }
 
-        // The table may be temporary, so the edge must ask again which temporary tables run code.
+        // The table may be temporary, and the edge proxy tracks which temporary tables run code.
+        // The `Names` effect makes it query that again.
         self.collector.add_session_effect(SessionEffect::Names);
         self.collector.record_additive_ddl(&self.clause);
     }

@@ -31,51 +31,56 @@ enum StoredContent {
     Code(String),
 }
 
-/// Runs `analyse` on a DDL statement, and records the code that the statement stores.
+/// Runs `analyse` on a DDL statement, and lists in `facts.ddl.code` any code that the statement
+/// stores. Stored code needs an approval, because it runs later where no mask or rule applies.
+///
+/// A function or a trigger always counts as code. An expression, such as a column default, counts
+/// only if it uses a function or a type that is not known to be harmless.
 pub(super) fn analyze_and_record_stored_code<'a>(
-    walk: &mut Analyzer<'a>,
+    analyzer: &mut Analyzer<'a>,
     node: &mut Node,
     analyse: impl FnOnce(&mut Analyzer<'a>, &mut Node),
 ) {
-    // A statement that is only planned stores nothing. A rewriting pass can skip the search,
-    // because the facts come from the pass without masks.
-    let is_rewriting = walk.rewriter.masks.is_some();
-    if walk.clause.is_plan_only || is_rewriting {
-        return analyse(walk, node);
+    // EXPLAIN without ANALYZE stores nothing. The pass that applies masks can skip the search too,
+    // because policy gets its facts from the pass without masks.
+    let is_rewriting = analyzer.rewriter.masks.is_some();
+    if analyzer.clause.is_plan_only || is_rewriting {
+        return analyse(analyzer, node);
     }
 
-    let Some(statement) = node.node.as_mut() else { return analyse(walk, node) };
-    let relation = match classify_stored_code(walk.resolver.catalog, statement) {
-        StoredContent::Nothing => return analyse(walk, node),
+    let Some(statement) = node.node.as_mut() else { return analyse(analyzer, node) };
+    let relation = match classify_stored_code(analyzer.resolver.catalog, statement) {
+        StoredContent::Nothing => return analyse(analyzer, node),
         StoredContent::Code(description) => {
-            walk.collector.facts.ddl.code.insert(description);
-            return analyse(walk, node);
+            analyzer.collector.facts.ddl.code.insert(description);
+            return analyse(analyzer, node);
         }
         StoredContent::Expressions(relation) => relation,
     };
 
-    // The statement stores expressions. Whether they count as code depends on what they use.
-    strip_own_sequence_defaults(statement, &walk.resolver);
-    let copied_functions = functions_copied_to_new_table(&walk.resolver, statement);
+    // The statement stores expressions. A default that calls `nextval` on its own sequence is
+    // harmless, so it is removed first. Expressions that LIKE or INHERITS copies count too.
+    strip_own_sequence_defaults(statement, &analyzer.resolver);
+    let copied_functions = functions_copied_to_new_table(&analyzer.resolver, statement);
 
-    // The analysis reports each function, type and view only once. To see all that this statement
-    // uses, set aside those of earlier statements.
-    let earlier_functions = take(&mut walk.collector.facts.functions);
-    let earlier_types = take(&mut walk.code.implicit_uses.types);
-    let earlier_views = take(&mut walk.resolver.views_seen);
-    analyse(walk, node);
-    let used_functions = replace(&mut walk.collector.facts.functions, earlier_functions);
-    let used_types = replace(&mut walk.code.implicit_uses.types, earlier_types);
-    walk.resolver.views_seen.extend(earlier_views);
+    // These sets accumulate over the whole query string. To see what this statement alone uses,
+    // empty them during its analysis. That includes the views, which are expanded only once.
+    let earlier_functions = take(&mut analyzer.collector.facts.functions);
+    let earlier_types = take(&mut analyzer.code.implicit_uses.types);
+    let earlier_views = take(&mut analyzer.resolver.views_seen);
+    analyse(analyzer, node);
+    let used_functions = replace(&mut analyzer.collector.facts.functions, earlier_functions);
+    let used_types = replace(&mut analyzer.code.implicit_uses.types, earlier_types);
+    analyzer.resolver.views_seen.extend(earlier_views);
 
     let functions = used_functions.iter().chain(&copied_functions);
-    for name in names_that_count_as_code(functions, &used_types, walk.resolver.catalog) {
-        walk.collector.facts.ddl.code.insert(format!("{name} in {relation}"));
+    for name in names_that_count_as_code(functions, &used_types, analyzer.resolver.catalog) {
+        analyzer.collector.facts.ddl.code.insert(format!("{name} in {relation}"));
     }
 
     // This statement's uses also belong to the facts of the whole query string.
-    walk.collector.facts.functions.extend(used_functions);
-    walk.code.implicit_uses.types.extend(used_types);
+    analyzer.collector.facts.functions.extend(used_functions);
+    analyzer.code.implicit_uses.types.extend(used_types);
 }
 
 /// Returns the `functions` that are not allowlisted, and the `types` that can run user code.
@@ -111,7 +116,8 @@ fn classify_stored_code(catalog: &Catalog, statement: &NodeEnum) -> StoredConten
     }
 }
 
-/// Returns true for the DDL that neither stores code nor gives it another name or owner.
+/// Returns true for DDL that neither stores code nor gives code another name or owner. Any DDL that
+/// is not listed here is assumed to do so.
 fn stores_no_code(catalog: &Catalog, statement: &NodeEnum) -> bool {
     use NodeEnum as N;
     use pb::ObjectType as T;
@@ -156,7 +162,8 @@ fn stores_no_code(catalog: &Catalog, statement: &NodeEnum) -> bool {
         N::AlterObjectSchemaStmt(alter) => is_object_kind_without_code(alter.object_type()),
         N::AlterOwnerStmt(alter) => is_object_kind_without_code(alter.object_type()),
 
-        // These need the permission to administer the server, which includes running any code.
+        // These kinds may store code, but need no separate check. They require the permission to
+        // administer the server, which includes running any code.
         _ => matches!(
             rowless_statement_kind(statement),
             Some(StatementKind::Role | StatementKind::Grant | StatementKind::Server)
@@ -314,8 +321,9 @@ fn copied_tables(create: &pb::CreateStmt) -> impl Iterator<Item = &pb::RangeVar>
     })
 }
 
-/// Removes the defaults that only call `nextval` on their column's own sequence, so that the
-/// analysis finds every other call of that function.
+/// Removes from the parse tree each column default that only calls `nextval` on the column's own
+/// sequence. Such a default is harmless. Once it is gone, any call of `nextval` that the analysis
+/// finds is one that counts as stored code.
 fn strip_own_sequence_defaults(statement: &mut NodeEnum, resolver: &NameResolver<'_>) {
     let (table, elements) = match statement {
         NodeEnum::CreateStmt(create) => (&create.relation, &mut create.table_elts),
@@ -376,7 +384,8 @@ fn is_nextval_of_own_sequence(
         return false;
     };
 
-    // A qualified name has the syntax of a search path, with a dot for the comma.
+    // The argument is a string such as `public."Orders_id_seq"`. It is quoted in the same way as a
+    // search path, so that parser can split it once the dots are commas.
     let name_parts = parse_search_path(&argument.replace('.', ",")).unwrap_or_default();
     let (schema, name) = match name_parts.as_slice() {
         [name] => ("", name),

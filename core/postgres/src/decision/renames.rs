@@ -18,8 +18,10 @@ impl DecisionRequest<'_> {
         moves.find_map(|moved| self.explain_unmasking_by_rename(moved)).map(OpaqueReason::Rewrite)
     }
 
-    /// Returns how a masked column could become readable when a relation or column is renamed, or
-    /// `None` if the rename is safe.
+    /// Returns how a rename could make a masked column readable, or `None` if the rename is safe.
+    ///
+    /// A column is masked because of its tag, which says what kind of sensitive data it holds. Both
+    /// tags and policy rules are attached to names, so a new name can lose the mask.
     fn explain_unmasking_by_rename(&self, rename: &RenamedRelation) -> Option<String> {
         let relation = self.catalog.relation_by_oid(rename.oid)?;
         let schema = relation.schema.as_str();
@@ -39,6 +41,7 @@ impl DecisionRequest<'_> {
             }
 
             let new_column = renamed_column_ref(rename, &old_column.column);
+            // An override sets the classification of one name, and could differ for the new name.
             if let Some(why) = explain_override_change(self.shared.known, old_column, &new_column) {
                 return Some(why);
             }
@@ -49,11 +52,14 @@ impl DecisionRequest<'_> {
             renamed_columns.push(ColumnSensitivity { column: new_column, tag });
         }
 
+        // The tags survive, but a policy rule could still unmask them under the new names.
         self.explain_unmasking_by_policy(relation, rename, &renamed_columns)
     }
 
-    /// Policy can depend on names. Returns why it would not mask every masked column of `relation`
-    /// after the rename, or `None` if it would. `renamed_columns` have the new names and the tags.
+    /// Returns why policy would leave a masked column of `relation` unmasked after `rename`, or
+    /// `None` if all of them stay masked. That can happen because policy rules can test names.
+    ///
+    /// `renamed_columns` has the masked columns under their new names, with their tags.
     fn explain_unmasking_by_policy(
         &self,
         relation: &Relation,

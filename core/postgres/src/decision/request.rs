@@ -98,15 +98,19 @@ impl DecisionRequest<'_> {
         self.policy.evaluate(facts, &self.sensitive.used_by_statement(facts))
     }
 
-    /// Applies the session's rules to a policy decision. Returns the result and the SQLSTATE to
-    /// report if it is a denial.
+    /// Adjusts policy's `decision` on a query for the rules that apply on top of policy: observe
+    /// mode, the session's limits, and statements that must not share a query string.
+    ///
+    /// Returns the final decision, and the SQLSTATE to report if it is a denial.
     #[must_use]
     pub fn apply_session_rules(
         &self,
         facts: &StatementFacts,
         mut decision: Decision,
     ) -> (Decision, SqlState) {
-        // A deployment is exempt from observe mode and from the session's limits.
+        // Observe mode can let a statement run that policy would stop. The session's limits, such
+        // as being read-only, can deny one. Neither applies to a deployment, which is an approved
+        // migration.
         let is_deployment = self.policy.context.deployment().is_some();
         if !is_deployment {
             decision = observe::apply_observe_mode(
@@ -119,7 +123,8 @@ impl DecisionRequest<'_> {
             decision = self.policy.apply_session_rules(decision, facts, &self.names.role);
         }
 
-        // E11: each write must be measured before a later statement of the query string commits it.
+        // The rows that a write changes must be counted before they commit (E11). A COMMIT in the
+        // same query string would leave no chance to do so.
         let may_commit_unmeasured = decision.verdict == Verdict::Allow
             && facts.mixes_transaction_control()
             && self.policy.measures_changes(facts, &decision.limits);
@@ -164,15 +169,19 @@ impl DecisionRequest<'_> {
         DecisionOutcome { rewritten, ..DecisionOutcome::new(facts, decision, sqlstate) }
     }
 
-    /// Decides a query outside a deployment. `evaluate_policy` returns policy's decision on the
-    /// query's facts, possibly from a cache.
+    /// Decides a query that is not part of a deployment, and prepares the SQL to send if it may
+    /// run.
+    ///
+    /// `analysis` describes the SQL in `text`. `evaluate_policy` returns policy's decision on those
+    /// facts, possibly from a cache.
     fn decide_by_policy(
         &self,
         text: &str,
         analysis: &Analysis,
         evaluate_policy: impl FnOnce(&StatementFacts) -> Decision,
     ) -> DecisionOutcome {
-        // The facts are incomplete if one statement can change what a later one means (E11).
+        // If one statement can change what a later one means, as DDL can, the facts of the later
+        // one are unreliable. The statements must then be sent separately (E11).
         if analysis.needs_splitting() {
             let facts = analysis.facts();
             let denial = separate_statements_denial();
@@ -192,11 +201,13 @@ impl DecisionRequest<'_> {
             return outcome;
         }
 
-        // The query may run, so complete and verify the SQL that the server will receive.
+        // The query may run, now or after an approval. Limit any `lock_timeout` that it sets, and
+        // verify the SQL that the server will receive. Either step can still refuse the query.
         self.cap_lock_timeout(text, &mut outcome);
         self.check_sql_to_send(text, analysis, &mut outcome);
 
-        // An error while changing a row can quote its masked values.
+        // An error while changing a row can quote the real values of its masked columns, so the
+        // caller must know that the server reads them.
         if analysis.changes_masked_rows(self.catalog, self.masks) {
             outcome.masking.reads_real_values = true;
         }
@@ -219,21 +230,23 @@ impl DecisionRequest<'_> {
         let PolicyContext { policies, subject, context, .. } = self.policy;
         let Some(limit) = policies.session_terms(&subject, context).lock_timeout else { return };
 
-        // The server receives the rewritten SQL, or else the qualified SQL, or else the original.
-        let replacement = if outcome.rewritten.is_some() {
+        // The server receives the SQL that was rewritten for masks, or else the SQL with schema
+        // names added, or else `text`. The cap is applied to that version, and stored in its place.
+        let sql_override = if outcome.rewritten.is_some() {
             &mut outcome.rewritten
         } else {
             &mut outcome.qualified
         };
-        let sql = replacement.as_deref().unwrap_or(text);
+        let sql = sql_override.as_deref().unwrap_or(text);
 
         match crate::cap_lock_timeout(sql, limit) {
             // The SQL sets no timeout above the limit.
             Ok(None) => {}
             Ok(Some(capped_sql)) => {
-                // Escape strings mean the same under any `standard_conforming_strings`.
+                // A backslash in a plain string depends on `standard_conforming_strings`.
+                // Converting such strings to `E'…'` makes the SQL independent of that setting.
                 let escaped_sql = convert_to_escape_strings(&capped_sql);
-                *replacement = Some(escaped_sql.unwrap_or(capped_sql));
+                *sql_override = Some(escaped_sql.unwrap_or(capped_sql));
             }
             Err(why) => {
                 let reason =
@@ -269,8 +282,11 @@ impl DecisionRequest<'_> {
         }
     }
 
-    /// Rewrites a query to apply the principal's masks, and then decides it. `evaluate_policy`
-    /// returns policy's decision on the query's facts, possibly from a cache.
+    /// Rewrites a query so that it reads masks in place of the principal's masked columns, and then
+    /// asks policy about it. Returns the decision together with the SQL to send.
+    ///
+    /// A query that cannot be masked or labeled is refused early. `evaluate_policy` returns
+    /// policy's decision on the query's facts, possibly from a cache.
     fn rewrite_and_evaluate_policy(
         &self,
         text: &str,
@@ -281,28 +297,32 @@ impl DecisionRequest<'_> {
         let masks = self.masks;
         let mut facts = self.facts_for_principal(text, analysis);
 
-        // The rewrite comes before policy, because it can add reasons why the query is opaque.
-        let findings = match analysis.rewrite_with_findings(catalog, self.names, masks) {
-            Ok(findings) => findings,
+        // The rewrite comes first, because it adds to `facts.opaque`, the reasons why the query is
+        // not known to be safe. Policy must see those, such as a definition over masked columns.
+        let rewrite_result = match analysis.rewrite_with_findings(catalog, self.names, masks) {
+            Ok(rewrite_result) => rewrite_result,
             Err(reason) => {
                 facts.opaque.insert(reason);
                 return self.refuse_unmaskable(analysis, facts, evaluate_policy);
             }
         };
-        let masking = Self::masking_effect_of(&findings);
-        facts.opaque.extend(findings.masked_definitions);
+        let masking = Self::masking_effect_of(&rewrite_result);
+        facts.opaque.extend(rewrite_result.masked_definitions);
 
-        // Filtering, joining, grouping or aggregating a masked column needs its own permission.
-        let computations = findings.mask_computations;
+        // Filtering, joining, grouping or aggregating on masks gives a different answer than the
+        // real values would, so it needs its own permission.
+        let computations = rewrite_result.mask_computations;
         if let Some(column) = mask_computations::first_forbidden_column(&computations, masks) {
             return mask_computations::computation_denial(self, facts, column);
         }
 
-        // A query that sets `application_name` is also rewritten, to add the session's label.
-        let (masked_sql, mask_write_backs) = match findings.rewrite {
+        // A write-back is an assigned value that may be a mask which the client read earlier.
+        let (masked_sql, mask_write_backs) = match rewrite_result.rewrite {
             Rewrite::Unchanged => (None, Vec::new()),
-            Rewrite::Text(sql) => (Some(sql), findings.write_backs),
+            Rewrite::Text(sql) => (Some(sql), rewrite_result.write_backs),
         };
+
+        // If the query sets `application_name`, the session's label is added to the new value.
         let labeled_sql = match self.label_application_name_in_sql(analysis, masked_sql) {
             Ok(sql) => sql,
             Err(denial) => {
@@ -312,8 +332,11 @@ impl DecisionRequest<'_> {
             }
         };
 
+        // Policy decides, and the session's own rules can then adjust its decision.
         let policy_decision = evaluate_policy(&facts);
         let (decision, sqlstate) = self.apply_session_rules(&facts, policy_decision);
+        // At most one of these replaces `text`. `qualified` is for SQL that changed only to become
+        // independent of the session's settings.
         let (rewritten, qualified) = self.sql_to_send(text, analysis, labeled_sql);
         DecisionOutcome {
             // A constraint violation can confirm a guess of a masked value.

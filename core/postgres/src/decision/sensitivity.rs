@@ -36,8 +36,8 @@ pub fn sensitive_columns(
 
 /// Returns the masks that apply to a principal on the `sensitive` columns.
 ///
-/// If any data is masked, server activity statistics are masked too, unless policy explicitly
-/// permits them. They would otherwise be a side channel (E3).
+/// The server's statistics and activity views can reveal masked values indirectly (E3). If any user
+/// data is masked, they are therefore masked too, unless policy explicitly permits them.
 pub fn masks_for_principal(
     policies: &Policies,
     subject: &PolicySubject<'_>,
@@ -50,7 +50,8 @@ pub fn masks_for_principal(
         return Ok(masks);
     }
 
-    // Policy permits a kind of server activity by unmasking the column that stands for it.
+    // Policy masks only columns, so each kind of server activity is represented by one
+    // column. The activity is permitted if policy leaves that column unmasked.
     let is_permitted = |column: ServerColumn| -> Result<bool, Denial> {
         let column_masks = policies.masks(subject, context, column.sensitivity().as_slice())?;
         Ok(column_masks.is_empty())
@@ -58,7 +59,7 @@ pub fn masks_for_principal(
     let sees_all_activity = is_permitted(ALL_ACTIVITY)?;
     let sees_statistics = sees_all_activity || is_permitted(STATISTICS)?;
 
-    // The order matters: statistics that are shown first stay visible when the rest is masked.
+    // The statistics must be marked as visible first, so that masking the rest leaves them alone.
     if sees_statistics {
         crate::show_server_activity(&mut masks);
     }

@@ -41,8 +41,10 @@ pub(crate) fn make_opaque_reasons_approvable(
     }
 }
 
-/// Returns the equivalent of `reason` that policy can hold for approval, or `reason` itself if
-/// there is none. `text` is the statement's SQL.
+/// Converts `reason`, which says why a statement's effects are unknown, to a form that policy can
+/// hold for approval instead of denying. Returns a copy of `reason` if there is no such form.
+///
+/// Only a call of a user-defined function has one. `text` is the statement's SQL.
 fn approvable_form(
     reason: &OpaqueReason,
     catalog: &Catalog,
@@ -53,7 +55,8 @@ fn approvable_form(
     const NO_RELATION: u32 = 0;
     let function_oids = user_function_oids(reason, catalog);
 
-    // An event trigger is stored code that the DDL runs. It returns nothing.
+    // The statement does not call the function itself: its DDL fires an event trigger. That returns
+    // no data to the client, so it is approved like any other stored code.
     if let [oid] = function_oids.as_slice()
         && facts.has_permanent_ddl()
         && catalog.relation_hooks(NO_RELATION).any(|hook| hook.function == *oid)
@@ -61,7 +64,8 @@ fn approvable_form(
         return OpaqueReason::StoredCode(format!("event trigger {}", reason.detail()));
     }
 
-    // Any other user-defined function can be approved only if the author asks with a comment.
+    // Database tools call functions on their own, and must not hang waiting for an approval. Any
+    // other call is therefore held only if the SQL asks for that with a comment.
     if !function_oids.is_empty() && text.contains(APPROVAL_REQUEST_COMMENT) {
         return OpaqueReason::UnverifiedCall(reason.detail().to_owned());
     }

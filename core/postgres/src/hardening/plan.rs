@@ -147,8 +147,10 @@ impl<'a> RolePlan<'a> {
         self.privileges.role.as_deref().unwrap_or(self.name)
     }
 
-    /// Returns what the role should be able to do with a relation. That is never more than
-    /// `main_access`, the access of the main login.
+    /// Returns the privileges that a limited role should have on a relation. Sessions with masks
+    /// use such a role, so that PostgreSQL itself refuses to read a masked column.
+    ///
+    /// The result never exceeds `main_access`, the privileges of the proxy's main login.
     fn desired_access(
         &self,
         relation: &ReadableRelation,
@@ -156,12 +158,13 @@ impl<'a> RolePlan<'a> {
     ) -> RelationAccess {
         let mut access = RelationAccess::default();
 
-        // The role gets no access where it would see other rows than the main login. PostgreSQL
-        // then also refuses the triggers and functions that would see them.
+        // Row security can show this role other rows than the main login. It then gets no access at
+        // all, so PostgreSQL also refuses the triggers and functions that would read those rows.
         if self.privileges.other_rows.contains(&relation.oid) {
             return access;
         }
 
+        // The role that changes rows also gets privileges on the whole relation.
         let is_writer = self.kind == LoginKind::Writer;
         if is_writer {
             for privilege in &main_access.privileges {
@@ -172,7 +175,8 @@ impl<'a> RolePlan<'a> {
         }
 
         let needs_column_grants = match relation.kind {
-            // Only a write names the view itself, and a harmless view is granted as a whole.
+            // Only a write names the view itself. A harmless view, which reads no masked column, is
+            // granted as a whole.
             RelationKind::View => is_writer && !relation.is_harmless_view,
             RelationKind::Sequence => false,
             _ => true,
@@ -221,7 +225,8 @@ impl<'a> RolePlan<'a> {
         })
     }
 
-    /// Returns the transactions that correct the privileges of an existing role.
+    /// Returns the transactions that give an existing limited role exactly the privileges that it
+    /// should have. All but the urgent ones lock their objects first, so that concurrent DDL waits.
     #[must_use]
     pub fn repair_transactions(&self) -> Vec<RelationRepair> {
         const NO_RELATION: u32 = 0;
@@ -244,8 +249,8 @@ impl<'a> RolePlan<'a> {
 
         // Each relation with wrong privileges gets a transaction of its own.
         for comparison in self.compare_privileges().filter(Comparison::needs_repair) {
-            // An urgent revocation takes no lock, because the role's own sessions could hold a
-            // conflicting one.
+            // A dangerous privilege, such as reading a sensitive column, must be revoked at once.
+            // That repair takes no lock, because the role's own sessions could block it.
             let is_dangerous = comparison.has_dangerous_privileges();
             let lock_sql = if is_dangerous { String::new() } else { comparison.lock_sql() };
             let repair_sql = comparison.repair_sql(&role);

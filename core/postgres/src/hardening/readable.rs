@@ -78,8 +78,10 @@ impl ReadableColumns {
     }
 }
 
-/// Divides the columns of a relation into those that a limited role may read under `masks`, and
-/// those that it may not.
+/// Divides the columns of a relation into those that a limited role may read, and those that it may
+/// not. Sessions with `masks` use such a role, so that PostgreSQL itself protects the columns.
+///
+/// The result also lists the indexes and the triggers that involve a masked column.
 fn compute_readable_columns(
     catalog: &Catalog,
     masks: &ColumnMasks,
@@ -100,7 +102,8 @@ fn compute_readable_columns(
     };
     let masked = all_columns.filter(|name| !readable.contains(name)).collect();
 
-    // A column that is masked only until it is classified does not make the relation sensitive.
+    // A new column is masked as a precaution until it has been classified. That alone does not make
+    // the relation sensitive.
     let column_masks = crate::relation_masks(catalog, masks, relation);
     let is_sensitive = column_masks.values().any(|mask| mask.tag.as_str() != UNCLASSIFIED);
 

@@ -67,8 +67,12 @@ impl LimitedRoles {
             .then_some("has a new search path")
     }
 
-    /// Returns the refusal of a statement that uses a table for which the limited role of this
-    /// `kind` is not set up correctly.
+    /// Returns a denial if the statement uses a table for which the limited role of this `kind` is
+    /// not set up correctly, or `None` if it uses no such table.
+    ///
+    /// A session with masks runs under a limited role instead of the proxy's main login. That role
+    /// must see the same tables and rows as the main login, and have no privileges beyond its own
+    /// set.
     #[must_use]
     pub fn misconfiguration_denial(
         &self,
@@ -81,6 +85,7 @@ impl LimitedRoles {
         let privileges = self.privileges.get(&kind)?;
 
         for used in facts.reads.iter().chain(&facts.writes) {
+            // Row security can give the role other rows than the main login.
             let sees_other_rows = privileges.other_rows.contains(&used.oid);
             let has_excess_privileges = self.excess.contains(&(kind, used.oid));
             // Under another search path, a name that several schemas have may mean another table.

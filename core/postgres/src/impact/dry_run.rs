@@ -120,7 +120,11 @@ pub enum DryRunRefusal {
     TooComplex,
 }
 
-/// Returns the scope of a statement's dry run, or the reason why it must not have one.
+/// Decides whether a statement may have a dry run, which executes it before anyone has approved it
+/// and then rolls it back. Returns the data that the run depends on, or the reason for refusing.
+///
+/// A rollback must undo everything that the statement does, and its row counts and errors must not
+/// depend on masked values.
 pub fn dry_run_scope(
     text: &str,
     facts: &StatementFacts,
@@ -131,11 +135,13 @@ pub fn dry_run_scope(
     if !is_single_write || !is_rollback_safe {
         return Err(DryRunRefusal::NotSingleWrite);
     }
+    // Nothing can be proved about a statement that the analysis did not fully understand.
     if !facts.opaque.is_empty() {
         return Err(DryRunRefusal::Opaque);
     }
 
-    // Check all code that the statement can run, and collect the tables that it reaches.
+    // Check all code that the statement can run, and collect the tables that it reaches. The
+    // closure returns `None` if the stack is too small, and is then run again on a larger one.
     let uses_defaults = may_use_column_defaults(text, facts);
     let run_check = || {
         let ImpactContext { catalog, names, masks, .. } = context;
@@ -204,13 +210,15 @@ pub fn is_undone_by_rollback(
         }
     }
 
-    // Check all code that the query can run. Masks matter only for a dry run.
+    // Check all code that the query can run. No masks are passed, because only its effects matter
+    // here. The closure returns `None` if the stack is too small, and is then run on a larger one.
     let run_check = || {
         let masks = &ColumnMasks::default();
         let is_dry_run = false;
         let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, is_dry_run);
 
-        // PostgreSQL records no dependency on a built-in function, so any write may reach these.
+        // Stored expressions, such as defaults, can call volatile built-in functions. PostgreSQL
+        // does not record which table depends on those, so all that the catalog lists must be safe.
         let are_built_ins_undone = catalog.implicit_code().volatile_built_ins.iter().all(|oid| {
             let function = catalog.function_by_oid(*oid);
             function.is_some_and(|function| check.is_compiled_call_undone(function))
@@ -280,8 +288,11 @@ impl<'c> RollbackCheck<'c> {
         }
     }
 
-    /// Checks everything that the statement, or a function body, reads, writes and calls. An error
-    /// says what is unsafe. `trigger_table` is the table whose row the code can see.
+    /// Checks that a rollback undoes all code that a statement or a function body can run. For a
+    /// dry run, that code must not use masked data either. An error says what is unsafe.
+    ///
+    /// The relations that are reached are added to `self.scope`. `trigger_table` is the table whose
+    /// row the code can see as OLD and NEW, if any.
     fn check_statement(
         &mut self,
         facts: &StatementFacts,
@@ -325,7 +336,10 @@ impl<'c> RollbackCheck<'c> {
         Ok(())
     }
 
-    /// Checks the implicit code of a written table, and the tables that its foreign keys change.
+    /// Checks that a rollback undoes the code that a write to table `oid` runs, such as its
+    /// triggers and defaults (its hooks). Follows the foreign keys that carry the write to other
+    /// tables.
+    ///
     /// `events` are the ways in which the table is written. An error says what is unsafe.
     fn check_written_table(&mut self, oid: u32, events: &WriteEvents) -> Result<(), String> {
         let CodeContext { catalog, masks, .. } = self.context;
@@ -340,7 +354,8 @@ impl<'c> RollbackCheck<'c> {
 
             self.check_hooks(table.oid, |hook| events.can_fire(hook, catalog))?;
 
-            // Record what must be checked in the database before the dry run.
+            // The catalog snapshot lacks some details. `self.scope` lists the functions and tables
+            // that must be checked in the database itself before a dry run.
             for hook in catalog.relation_hooks(table.oid) {
                 if events.can_fire(hook, catalog) {
                     self.scope.trigger_functions.insert(hook.function);
@@ -365,8 +380,10 @@ impl<'c> RollbackCheck<'c> {
         Ok(())
     }
 
-    /// Checks a foreign key that references the written table `parent`, and the write that its
-    /// action makes. An error says what is unsafe.
+    /// Checks that a foreign key to the written table `parent` is safe in a run that is rolled
+    /// back, and follows the write that its action makes.
+    ///
+    /// `events` are the ways in which `parent` is written. An error says what is unsafe.
     fn check_referencing_key(
         &mut self,
         parent: &Relation,
@@ -399,6 +416,8 @@ impl<'c> RollbackCheck<'c> {
             through_view: false,
         });
 
+        // An UPDATE that moves a row to another partition deletes it from the first one, which can
+        // also trigger the key's action.
         let child_events = events.with_partition_moves(parent).cascade_events();
         self.check_written_table(child.oid, &child_events)
     }
@@ -418,8 +437,10 @@ impl<'c> RollbackCheck<'c> {
         table.columns.iter().any(|it| numbers.contains(&it.number) && masked.contains_key(&it.name))
     }
 
-    /// Checks the implicit code of the relation `oid`, such as its triggers and defaults. `can_run`
-    /// selects the hooks that the statement can run. An error says what is unsafe.
+    /// Checks that a rollback undoes the hooks of the relation `oid`. A hook is code that runs
+    /// without being named, such as a trigger or a default.
+    ///
+    /// `can_run` selects the hooks that the statement can run. An error says what is unsafe.
     fn check_hooks(
         &mut self,
         oid: u32,
@@ -443,6 +464,7 @@ impl<'c> RollbackCheck<'c> {
                 return Err(format!("{} has a rule", table_name()));
             }
 
+            // The OID 0 means that the hook calls no function. Any other must be in the catalog.
             let has_function = hook.function != 0;
             if let Some(function) = catalog.function_by_oid(hook.function) {
                 // Only a trigger receives the table's row, as OLD and NEW.
@@ -589,6 +611,8 @@ impl<'c> RollbackCheck<'c> {
         let Some(owned_words) = normalized_words(body) else { return true };
         let words: Vec<&str> = owned_words.iter().map(String::as_str).collect();
 
+        // Scan the words from left to right. Each arm either decides, or skips words that are known
+        // to be harmless and continues with those `after` them.
         let mut remaining = words.as_slice();
         loop {
             remaining = match remaining {
@@ -596,6 +620,7 @@ impl<'c> RollbackCheck<'c> {
                 // Returning the row is not a read.
                 ["return", row, ";", after @ ..] if is_old_or_new(row) => after,
                 ["return", "coalesce", "(", "new", ",", "old", ")", ";", after @ ..] => after,
+                // `OLD.field` and `NEW.field` are harmless if the field is not masked.
                 [row, ".", field, after @ ..]
                     if is_old_or_new(row) && is_unmasked_column(field) =>
                 {

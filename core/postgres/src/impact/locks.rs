@@ -284,6 +284,8 @@ impl<'c> LockFinder<'c, '_> {
                 C::ConstrIdentity | C::ConstrGenerated => true,
                 // A default is the same for all rows, unless it calls a volatile function.
                 C::ConstrDefault => {
+                    // The test searches the SQL text from this default to the next semicolon, so it
+                    // can also find a later call. That errs on the side of reporting a rewrite.
                     let start = usize::try_from(constraint.location).unwrap_or(0);
                     let sql_from_default = self.text.get(start..).unwrap_or_default();
                     may_call_volatile_function(catalog, sql_from_default)

@@ -39,7 +39,8 @@ fn qualified_name(relation: &Relation) -> String {
     format!("{}.{}", relation.schema, relation.name)
 }
 
-/// Returns the impact of query strings, each given with its facts. The report has no dry run.
+/// Describes for an approver what the given query strings would affect, without running them: the
+/// tables that they write and lock, the sensitive data that they copy, and the dependent views.
 #[must_use]
 pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactContext<'_>) -> Impact {
     let mut impact = Impact::default();
@@ -57,6 +58,8 @@ pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactCont
             impact.locks.insert(lock);
         }
 
+        // For a table that is written indirectly, `cause` is a foreign key or a trigger, and `via`
+        // is the table whose change sets it off.
         for ReachedTable { table, cause, via } in reached_tables {
             changed_tables.push(table);
             impact.writes.insert(WrittenTable {
@@ -111,6 +114,8 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
         if search.written.len() > ENTRIES_MAX || search.seen_oids.contains(&table.oid) {
             continue;
         }
+        // Visiting a table adds it to `search.written`, and returns the tables that it changes in
+        // turn. Their written columns are not known.
         for (oid, cause) in search.visit_table(reached, columns) {
             let Some(target) = catalog.relation_by_oid(oid) else { continue };
             queue.push_back((ReachedTable { table: target, cause, via: Some(table) }, None));
@@ -129,8 +134,10 @@ struct WriteSearch<'f, 'c> {
 }
 
 impl<'c> WriteSearch<'_, 'c> {
-    /// Records a write of `columns`, or of any column if that is `None`. Returns the OIDs of the
-    /// tables that this write changes in turn, each with the cause.
+    /// Adds the `reached` table to the search's result, and returns the OIDs of the tables that its
+    /// foreign keys and triggers write in turn, each with that cause.
+    ///
+    /// `columns` are the written columns, or `None` if any column may be written.
     fn visit_table(
         &mut self,
         reached: ReachedTable<'c>,
@@ -138,16 +145,17 @@ impl<'c> WriteSearch<'_, 'c> {
     ) -> Vec<(u32, WriteCause)> {
         let catalog = self.context.catalog;
         let table = reached.table;
-        let members = relation_and_descendants(catalog, table.oid);
+        let table_and_descendants = relation_and_descendants(catalog, table.oid);
         self.written.push(reached);
         self.seen_oids.insert(table.oid);
-        self.seen_oids.extend(&members);
+        self.seen_oids.extend(&table_and_descendants);
 
-        // An indirect write may change existing rows even if the statement only inserts.
+        // A foreign key acts only when existing rows change. A table that was reached indirectly
+        // may have such a change even if the statement itself only inserts.
         let can_cascade = changes_existing_rows(self.facts) || reached.cause != WriteCause::Direct;
 
         let mut indirect_writes = Vec::new();
-        for member in members {
+        for member in table_and_descendants {
             if can_cascade {
                 for target in tables_changed_by_foreign_keys(catalog, table, member, columns) {
                     indirect_writes.push((target, WriteCause::ForeignKey));
@@ -266,8 +274,9 @@ fn dependent_views<'c>(
     dependents
 }
 
-/// Returns the sensitive columns whose values a statement stores elsewhere. Where the lineage of a
-/// value is not known, every sensitive column that the statement reads counts.
+/// Returns the sensitive columns whose values a statement copies elsewhere, each with its
+/// destination. If the sources of a stored value cannot be traced, every sensitive column that the
+/// statement reads counts as a source.
 fn find_sensitive_data_flows(
     text: &str,
     facts: &StatementFacts,
@@ -285,6 +294,7 @@ fn find_sensitive_data_flows(
         for (relation, column, tag) in &sensitive_reads {
             let source = SourceColumn { relation: relation.oid, column: column.number };
             let may_be_copied = is_untraceable || stored.value.sources.contains(&source);
+            // An assignment such as `SET a = upper(a)` copies nothing to a new place.
             let stays_in_column = stored.target == Some(source);
             if !may_be_copied || stays_in_column {
                 continue;

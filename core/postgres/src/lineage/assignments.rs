@@ -53,10 +53,13 @@ impl NameCollector {
         }
     }
 
-    /// Records that the rows of `query` are stored in `columns`, or by position if there is no such
-    /// list.
+    /// Adds to `self.assigned` each column that an INSERT or CREATE TABLE AS fills from `query`,
+    /// with its sources, which are the names of the columns that its value is computed from.
+    ///
+    /// `columns` is the INSERT's column list. Without one, a column is identified by its position.
     fn record_query_assignments(&mut self, query: &mut pb::SelectStmt, columns: &[Node]) {
-        // This visit records the query's tables and aliases.
+        // The statement's source tables and aliases are needed later. `collect_sources` records
+        // them in `self` as a side effect, so its result is not used here.
         self.collect_sources(query);
 
         // Both sides of a set operation fill the same columns.
@@ -64,7 +67,8 @@ impl NameCollector {
             self.record_query_assignments(operand, columns);
         }
 
-        // `SELECT * FROM item` stores the columns of that item.
+        // `SELECT * FROM item` passes the item's columns on unchanged, so the item is traced in
+        // place of this query.
         if let [only_output] = &mut query.target_list[..]
             && let [only_item] = &query.from_clause[..]
             && self.collect_sources(only_output).contains("*")
@@ -72,7 +76,9 @@ impl NameCollector {
             return self.record_from_item_assignments(only_item, columns);
         }
 
-        // A loop inserts one row at a time. Longer VALUES lists are constants.
+        // The values come from VALUES or from the select list. Only the first row of VALUES is
+        // traced: a PL/pgSQL loop inserts one row at a time, and longer lists are taken to be
+        // constants.
         let first_row = query.values_lists.iter_mut().find_map(|row| match &mut row.node {
             Some(NodeEnum::List(row)) => Some(&mut row.items),
             _ => None,
@@ -151,7 +157,11 @@ impl NameCollector {
 }
 
 impl Visitor for NameCollector {
-    /// Collects the columns that `node` is computed from, and the tables and aliases in it.
+    /// Adds to `self.columns` the sources of `node`, which are the names of the columns that its
+    /// value is computed from. Also records the tables, aliases and WITH queries that it finds.
+    ///
+    /// `x.children(self)` visits `x` and adds its sources to `self.columns`. `collect_sources(x)`
+    /// returns them instead. Both record the tables and aliases in `x`.
     fn node(&mut self, node: &mut Node) {
         // Subqueries are visited several times, so the work needs a limit.
         self.visits += 1;
@@ -190,7 +200,9 @@ impl Visitor for NameCollector {
                 self.named_queries.push((cte.ctename.clone(), cte.ctequery.clone()));
             }
             Some(NodeEnum::MultiAssignRef(assignment)) => {
-                // In `SET (a, b) = (x, y)`, each column gets only the value at its own position.
+                // In `SET (a, b) = (x, y)`, each column has a node that holds the whole right side.
+                // All of it is visited for its tables, but only the value at this column's position
+                // is a source.
                 self.collect_sources(&mut assignment.source);
                 let source = assignment.source.take().and_then(|source| source.node);
                 let values = match source {
@@ -206,6 +218,7 @@ impl Visitor for NameCollector {
             Some(NodeEnum::CaseWhen(branch)) => branch.result.children(self),
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(NodeEnum::RangeVar(relation)) => self.range_var(relation),
+            // Any other node has the sources of its children. An unsupported node adds none.
             Some(other) => drop(visit_node_children(other, self)),
         }
     }
@@ -288,7 +301,12 @@ fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
     assignments
 }
 
-/// Records in `names` what a statement assigns. Returns the table that receives the values.
+/// Finds the columns that `statement` fills, and adds each to `names.assigned` with the names of
+/// the columns that its value comes from. Returns the table that receives the values, or `None` for
+/// a statement that is not traced.
+///
+/// The calls of `collect_sources` are made for their side effect: they record in `names` the tables
+/// and aliases that the values can come from.
 fn record_assigned_values(names: &mut NameCollector, statement: NodeEnum) -> Option<pb::RangeVar> {
     match statement {
         NodeEnum::UpdateStmt(mut update) => {

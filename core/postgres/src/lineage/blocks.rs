@@ -135,7 +135,11 @@ impl BlockFlow {
         self.variables.extend(results);
     }
 
-    /// Records the variables and columns that one PL/pgSQL statement assigns.
+    /// Follows the flow of values through one PL/pgSQL statement, given as tokens. Records which
+    /// columns each variable is computed from, and which table columns the statement writes.
+    ///
+    /// The statement is not parsed as PL/pgSQL. Its SQL parts are found by keyword instead, and one
+    /// statement can match several of the cases below.
     fn trace_statement(&mut self, statement: &[Word<'_>]) {
         // RETURNING … INTO is not SQL, so it is split off and traced as a query of its own.
         let (words, returning) =
@@ -143,14 +147,16 @@ impl BlockFlow {
         if let Some((before_into, into)) = split_before_any_token(returning, &[T::Into])
             && let [_returning, values @ ..] = before_into
         {
-            // The table is one of these names. The others match no table.
+            // The returned values come from the written table. Every word is recorded as a possible
+            // table name, which is harmless because the other words match no table.
             self.tables.extend(words.iter().map(identifier_name));
             let (variables, _) = split_target_variables(into);
             let query = format!("SELECT {}", join_words(values));
             self.trace_query_into_variables(&query, variables);
         }
 
-        // FETCH … INTO may read the results of any earlier query.
+        // Cursors are not tracked, so FETCH … INTO may read any earlier query. `fetchable` holds
+        // the sources of the outputs of all those queries, by position.
         if let Some((_, fetch)) = split_before_any_token(words, &[T::Fetch])
             && let Some((_, into)) = split_before_any_token(fetch, &[T::Into])
         {
@@ -165,6 +171,7 @@ impl BlockFlow {
             self.assignments.extend(column_assignments(&join_words(write)));
         }
 
+        // A variable gets a value from `variable := value`, or from a query with INTO or FOR.
         if let Some((left, [_operator, value @ ..])) =
             split_before_any_token(words, &[T::ColonEquals])
         {

@@ -139,12 +139,17 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    /// Adds the columns that an expression reads to `sum`.
+    /// Adds to `lineage` the table columns that the expression `node` reads, which are its sources.
+    ///
+    /// The same code serves a second pass, which warns about computations on masked (hidden) column
+    /// values. A test such as `a IS TRUE` returns a plausible answer even if `a` is only a mask. So
+    /// tests go through the `trace_predicate` functions, which in that pass flag a masked operand,
+    /// and otherwise just trace it.
     pub(super) fn trace_expr(
         &mut self,
         node: &'a Node,
         scope: &LineageScope<'a, '_>,
-        sum: &mut LineageAccumulator,
+        lineage: &mut LineageAccumulator,
     ) {
         let Some(expression) = &node.node else { return };
         match expression {
@@ -156,68 +161,70 @@ impl<'a> LineagePass<'a> {
             | NodeEnum::Integer(_)
             | NodeEnum::String(_) => {}
 
-            NodeEnum::ColumnRef(column) => self.trace_column(column, scope, sum),
-            NodeEnum::AExpr(operator) => self.trace_operator(operator, scope, sum),
-            NodeEnum::FuncCall(call) => self.trace_call(call, scope, sum),
+            NodeEnum::ColumnRef(column) => self.trace_column(column, scope, lineage),
+            NodeEnum::AExpr(operator) => self.trace_operator(operator, scope, lineage),
+            NodeEnum::FuncCall(call) => self.trace_call(call, scope, lineage),
 
-            // These test their operands. The result does not show that an operand was masked.
-            NodeEnum::BoolExpr(logic) => self.trace_predicate_operands(&logic.args, scope, sum),
-            NodeEnum::MinMaxExpr(call) => self.trace_predicate_operands(&call.args, scope, sum),
+            // These test their operands, so their result does not show that an operand was masked.
+            NodeEnum::BoolExpr(logic) => self.trace_predicate_operands(&logic.args, scope, lineage),
+            NodeEnum::MinMaxExpr(call) => self.trace_predicate_operands(&call.args, scope, lineage),
             NodeEnum::BooleanTest(test) => {
-                self.trace_predicate_operand(test.arg.as_deref(), scope, sum)
+                self.trace_predicate_operand(test.arg.as_deref(), scope, lineage)
             }
-            NodeEnum::NullTest(test) => masked::trace_predicate(self, sum, |pass, sum| {
-                masked::trace_null_test(pass, test.arg.as_deref(), scope, sum)
+            NodeEnum::NullTest(test) => masked::trace_predicate(self, lineage, |pass, lineage| {
+                masked::trace_null_test(pass, test.arg.as_deref(), scope, lineage)
             }),
 
             // CASE tests its conditions, and passes its results on.
             NodeEnum::CaseExpr(case) => {
-                self.trace_predicate_operand(case.arg.as_deref(), scope, sum);
-                self.trace_exprs(&case.args, scope, sum);
-                self.trace_optional_expr(case.defresult.as_deref(), scope, sum);
+                self.trace_predicate_operand(case.arg.as_deref(), scope, lineage);
+                self.trace_exprs(&case.args, scope, lineage);
+                self.trace_optional_expr(case.defresult.as_deref(), scope, lineage);
             }
             NodeEnum::CaseWhen(branch) => {
-                self.trace_predicate_operand(branch.expr.as_deref(), scope, sum);
-                self.trace_optional_expr(branch.result.as_deref(), scope, sum);
+                self.trace_predicate_operand(branch.expr.as_deref(), scope, lineage);
+                self.trace_optional_expr(branch.result.as_deref(), scope, lineage);
             }
 
             // A subquery with a test expression, as in `x IN (SELECT …)`, is a test too.
             NodeEnum::SubLink(link) if link.testexpr.is_some() => {
-                masked::trace_predicate(self, sum, |pass, sum| {
-                    pass.trace_subquery(link, scope, sum)
+                masked::trace_predicate(self, lineage, |pass, lineage| {
+                    pass.trace_subquery(link, scope, lineage)
                 })
             }
-            NodeEnum::SubLink(link) => self.trace_subquery(link, scope, sum),
+            NodeEnum::SubLink(link) => self.trace_subquery(link, scope, lineage),
 
             // These have the sources of their one operand.
-            NodeEnum::TypeCast(cast) => self.trace_optional_expr(cast.arg.as_deref(), scope, sum),
-            NodeEnum::SortBy(key) => self.trace_optional_expr(key.node.as_deref(), scope, sum),
+            NodeEnum::TypeCast(cast) => {
+                self.trace_optional_expr(cast.arg.as_deref(), scope, lineage)
+            }
+            NodeEnum::SortBy(key) => self.trace_optional_expr(key.node.as_deref(), scope, lineage),
             NodeEnum::CollateClause(collate) => {
-                self.trace_optional_expr(collate.arg.as_deref(), scope, sum)
+                self.trace_optional_expr(collate.arg.as_deref(), scope, lineage)
             }
             NodeEnum::NamedArgExpr(argument) => {
-                self.trace_optional_expr(argument.arg.as_deref(), scope, sum)
+                self.trace_optional_expr(argument.arg.as_deref(), scope, lineage)
             }
             NodeEnum::MultiAssignRef(assignment) => {
-                self.trace_optional_expr(assignment.source.as_deref(), scope, sum)
+                self.trace_optional_expr(assignment.source.as_deref(), scope, lineage)
             }
             NodeEnum::AIndirection(access) => {
-                self.trace_optional_expr(access.arg.as_deref(), scope, sum)
+                self.trace_optional_expr(access.arg.as_deref(), scope, lineage)
             }
 
             // These have the sources of all their elements.
-            NodeEnum::CoalesceExpr(call) => self.trace_exprs(&call.args, scope, sum),
-            NodeEnum::AArrayExpr(array) => self.trace_exprs(&array.elements, scope, sum),
-            NodeEnum::RowExpr(row) => self.trace_exprs(&row.args, scope, sum),
-            NodeEnum::List(list) => self.trace_exprs(&list.items, scope, sum),
-            NodeEnum::GroupingSet(set) => self.trace_exprs(&set.content, scope, sum),
+            NodeEnum::CoalesceExpr(call) => self.trace_exprs(&call.args, scope, lineage),
+            NodeEnum::AArrayExpr(array) => self.trace_exprs(&array.elements, scope, lineage),
+            NodeEnum::RowExpr(row) => self.trace_exprs(&row.args, scope, lineage),
+            NodeEnum::List(list) => self.trace_exprs(&list.items, scope, lineage),
+            NodeEnum::GroupingSet(set) => self.trace_exprs(&set.content, scope, lineage),
             NodeEnum::WindowDef(window) => {
-                self.trace_exprs(&window.partition_clause, scope, sum);
-                self.trace_exprs(&window.order_clause, scope, sum);
+                self.trace_exprs(&window.partition_clause, scope, lineage);
+                self.trace_exprs(&window.order_clause, scope, lineage);
             }
 
             // Anything else is rare, and may look at any column.
-            _ => sum.unknown = true,
+            _ => lineage.unknown = true,
         }
     }
 
@@ -257,7 +264,12 @@ impl<'a> LineagePass<'a> {
         masked::trace_predicate(self, sum, |pass, sum| pass.trace_exprs(nodes, scope, sum));
     }
 
-    /// Adds the columns that determine the value of a subquery expression to `sum`.
+    /// Adds to `sum` the table columns that determine the value of a subquery expression, such as
+    /// `x IN (SELECT …)`: those of `x`, of the subquery's outputs, and of its other clauses. Sets
+    /// `sum.unknown` if the subquery cannot be followed.
+    ///
+    /// `self.masks` is set in the mask pass, which only looks for results that are wrong because
+    /// they were computed from a column's mask instead of its real value.
     fn trace_subquery(
         &mut self,
         link: &'a pb::SubLink,
@@ -271,7 +283,9 @@ impl<'a> LineagePass<'a> {
             return;
         };
 
-        let earlier_use_count = self.lineage.uses.len();
+        // Tracing the subquery appends its uses, which are the columns that filter, join, group or
+        // sort its rows. They will start at this index.
+        let first_subquery_use = self.lineage.uses.len();
         let columns = self.trace_select(query, Some(scope));
 
         // EXISTS does not look at the output columns, so their masks cannot falsify it.
@@ -287,10 +301,10 @@ impl<'a> LineagePass<'a> {
             None => sum.unknown = true,
         }
 
-        // The columns that filter the subquery's rows also determine its value. The pass that looks
-        // for computations on masks needs them only as uses, which are already recorded.
+        // The columns that select the subquery's rows also determine its value, so they become
+        // sources. The mask pass skips this step, because it reports the recorded uses directly.
         if !is_mask_pass {
-            self.add_uses_as_sources(earlier_use_count, sum);
+            self.add_uses_as_sources(first_subquery_use, sum);
         }
     }
 

@@ -47,6 +47,9 @@ pub struct MaskComputation {
 }
 
 /// Returns the masked columns of user tables that the statements compute with, also through views.
+///
+/// The client's query sees a mask in place of such a column's real value. A result such as
+/// `avg(salary)` is then wrong, but looks like a real answer.
 pub(crate) fn find_computations_on_masks(
     tree: &pb::ParseResult,
     catalog: &Catalog,
@@ -56,14 +59,16 @@ pub(crate) fn find_computations_on_masks(
     let mut pass = LineagePass::new(catalog, names, ViewExpansion::Views);
     pass.masks = Some(masks);
 
-    // This pass marks each returned or stored value that is computed from a mask as an aggregate.
-    let mut sources: BTreeSet<SourceColumn> = BTreeSet::new();
+    // With `masks` set, the pass gives the derivation `Aggregate` to each returned or stored value
+    // that is computed from a mask, even if no aggregate function is involved.
+    let mut computed_columns: BTreeSet<SourceColumn> = BTreeSet::new();
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
         pass.trace_statement(statement);
         let stored_values = pass.lineage.assignments.iter().map(|(_, value)| value);
         for value in pass.lineage.outputs.iter().chain(stored_values) {
-            if value.derivation == Derivation::Aggregate {
-                sources.extend(&value.sources);
+            let is_computed_from_mask = value.derivation == Derivation::Aggregate;
+            if is_computed_from_mask {
+                computed_columns.extend(&value.sources);
             }
         }
     }
@@ -71,12 +76,13 @@ pub(crate) fn find_computations_on_masks(
     // Filtering, joining and grouping also count as computations, but sorting does not.
     for (usage, source) in &pass.lineage.uses {
         if *usage != IndirectUse::Order {
-            sources.insert(*source);
+            computed_columns.insert(*source);
         }
     }
 
+    // The set also holds unmasked columns that were used beside masked ones. Those are skipped.
     let mut computations = Vec::new();
-    for source in sources {
+    for source in computed_columns {
         let Some((column, _, mask)) = find_masked_column(&pass, source) else { continue };
         let is_constant = mask_expressions::is_constant(&mask);
         computations.push(MaskComputation { column, mask, is_constant });
@@ -150,8 +156,11 @@ pub(super) fn trace_null_test<'a>(
     });
 }
 
-/// Adds the columns that a condition reads to `sum`. With the Match right, a top-level equality
-/// compares the real values, so its column is left out.
+/// Adds to `sum` the columns for which a filter `condition` may see a mask instead of the real
+/// value.
+///
+/// Policy can give a user the Match right on a masked column. A top-level `column = value` then
+/// compares the real value and gives a correct result, so that column is left out.
 pub(super) fn trace_filter<'a>(
     pass: &mut LineagePass<'a>,
     condition: &'a Node,
@@ -174,6 +183,7 @@ pub(super) fn trace_filter<'a>(
 
             // Match does not apply if the equality reads a second column.
             let has_one_source = operands.sources.len() == 1;
+            // The column is dropped only if it is read untransformed and the user may match it.
             add_sources_unless_exact(sum, operands, |source| {
                 has_one_source && may_match_source(pass, source)
             });
@@ -196,8 +206,11 @@ fn may_match_source(pass: &LineagePass<'_>, source: SourceColumn) -> bool {
     pass.masks.is_some_and(|masks| masks.may_match_real_values(&column))
 }
 
-/// Adds a function call to `sum`. Its result is computed from the masks, unless they stay visible
-/// in it.
+/// Adds the columns that a function call reads to `sum`, in the pass that looks for results which
+/// are computed from a column's mask instead of its real value.
+///
+/// `upper('***')` is still recognizable as a mask, but `length('***')` looks like a real answer.
+/// This pass flags a result of the second kind by setting `aggregate` on its lineage.
 pub(super) fn trace_call<'a>(
     pass: &mut LineagePass<'a>,
     call: &'a pb::FuncCall,
@@ -207,11 +220,13 @@ pub(super) fn trace_call<'a>(
     let name = call.funcname.last().and_then(parse::as_string).unwrap_or_default();
     let mut inputs = trace_call_inputs(pass, name, call, scope);
 
-    // DISTINCT compares the masks, even in a function that otherwise preserves them.
+    // A function is flagged unless masks stay recognizable in its result. With DISTINCT it is
+    // flagged even then, because equal masks are merged.
     if !preserves_masks(name, call) || call.agg_distinct {
         mark_computed_if_masked(pass, &mut inputs);
     }
-    // A value that is partly unknown would hide that it is an aggregate.
+    // `into_lineage` loses the flag if some input is unknown. The inputs are therefore recorded as
+    // grouping keys, which are reported as computations too.
     if inputs.aggregate && inputs.unknown {
         for source in &inputs.sources {
             pass.lineage.uses.push((IndirectUse::Group, *source));
@@ -230,7 +245,10 @@ pub(super) fn trace_call<'a>(
     }
 }
 
-/// Returns the lineage of the values that a call of the function `name` receives.
+/// Returns the columns whose values can affect the result of `call`, whose function is `name`.
+///
+/// The caller warns about results that are computed from masked columns. A column is therefore left
+/// out where `count` gives the same result for its mask as for its real value.
 fn trace_call_inputs<'a>(
     pass: &mut LineagePass<'a>,
     name: &str,
@@ -239,10 +257,12 @@ fn trace_call_inputs<'a>(
 ) -> LineageAccumulator {
     let mut inputs = LineageAccumulator::new();
     match call.args.as_slice() {
-        // A plain `count` only tests its argument for NULL.
+        // A plain `count` only tests its argument for NULL. `trace_null_test` leaves out a column
+        // whose mask is NULL exactly when its value is.
         [counted] if name == "count" && !call.agg_distinct => {
             trace_null_test(pass, Some(counted), scope, &mut inputs);
-            // `count(t.*)` and `count(t)` count rows, whatever their columns hold.
+            // A plain reference with several source columns is a whole row. `count(t.*)` and
+            // `count(t)` count rows, whatever their columns hold.
             let is_whole_row =
                 is_column(Some(counted)) && inputs.sources.len() > 1 && !inputs.is_transformed;
             if is_whole_row {
@@ -285,23 +305,29 @@ pub(super) fn output_at_position<'c>(
     columns.get(usize::try_from(position.ival).ok()?.checked_sub(1)?)
 }
 
-/// Forgets the uses, from index `first_use` on, of the tables whose unmasked primary key is among
-/// the grouping `items`. Their other columns split no group, as in the `SELECT DISTINCT t.*` of
-/// ORMs.
+/// Withdraws needless warnings about grouping by masked columns.
+///
+/// Grouping by a masked column normally merges rows whose real values differ. That cannot happen if
+/// the table's unmasked primary key is grouped too, as in `SELECT DISTINCT t.*`. So the columns of
+/// such a table are removed from `pass.lineage.uses`.
+///
+/// `items` are the keys of one GROUP BY or DISTINCT clause, whose entries in `uses` start at index
+/// `first_use`. `outputs` are the query's output columns, to which a key can refer.
 pub(super) fn drop_uses_if_grouped_by_key<'a>(
     pass: &mut LineagePass<'a>,
     first_use: usize,
     items: &'a [Node],
     scope: &LineageScope<'a, '_>,
-    columns: &[TracedColumn],
+    outputs: &[TracedColumn],
 ) {
+    // Only the pass that looks for computations on masks may drop uses.
     if pass.masks.is_none() || items.is_empty() {
         return;
     }
 
     // A key column keeps the rows apart only if it is neither transformed nor masked.
     let mut grouped_columns: BTreeSet<SourceColumn> = BTreeSet::new();
-    for value in trace_grouped_values(pass, items, scope, columns) {
+    for value in trace_grouped_values(pass, items, scope, outputs) {
         if value.derivation != Derivation::Identity {
             continue;
         }
@@ -313,9 +339,10 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
     }
 
     let catalog = pass.catalog;
-    let mut new_uses = pass.lineage.uses.split_off(first_use);
-    new_uses.retain(|(_, source)| !covers_primary_key(catalog, source.relation, &grouped_columns));
-    pass.lineage.uses.extend(new_uses);
+    let mut clause_uses = pass.lineage.uses.split_off(first_use);
+    clause_uses
+        .retain(|(_, source)| !covers_primary_key(catalog, source.relation, &grouped_columns));
+    pass.lineage.uses.extend(clause_uses);
 }
 
 /// Returns the lineage of the grouping `items` that refer to `outputs` or to input columns.

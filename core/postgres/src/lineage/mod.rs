@@ -327,8 +327,9 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    /// Records the uses of an item of ORDER BY, GROUP BY or DISTINCT ON, which may be the name or
-    /// position of one of the query's `outputs`.
+    /// Records the table columns that one key of ORDER BY, GROUP BY or DISTINCT ON depends on, as
+    /// used for `usage` (sorting or grouping). The key is an expression over the FROM items in
+    /// `scope`, or the name or position of one of the query's `outputs`.
     fn trace_sort_or_group_key(
         &mut self,
         usage: IndirectUse,
@@ -337,13 +338,15 @@ impl<'a> LineagePass<'a> {
         outputs: &[TracedColumn],
     ) {
         match &node.node {
+            // A constant is the position of an output, as in `ORDER BY 2`.
             Some(NodeEnum::AConst(_)) => self.trace_output_position(usage, node, outputs),
             Some(NodeEnum::ColumnRef(reference)) => {
                 // An unqualified name can mean an output or an input column, so both are recorded.
                 let names_output = self.trace_output_name(usage, reference, outputs);
                 let mut input = LineageAccumulator::new();
                 self.trace_expr(node, scope, &mut input);
-                // The name of an output need not also resolve to an input column.
+                // An output alias usually matches no input column. That failed lookup must not mark
+                // the lineage as incomplete.
                 if names_output {
                     input.unknown = false;
                 }
@@ -495,7 +498,11 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    /// Traces one item of a FROM clause, and adds its columns to `scope`.
+    /// Adds one item of a FROM clause to `scope`, so that later column references can be traced
+    /// through it to table columns.
+    ///
+    /// An item whose columns cannot be determined is added with `FromItemColumns::Any`.
+    /// `lineage.partial` tells the consumer that some used columns may be missing from the result.
     fn trace_from_item(&mut self, node: &'a Node, scope: &mut LineageScope<'a, '_>) {
         match &node.node {
             Some(NodeEnum::RangeVar(relation)) => {
@@ -536,7 +543,8 @@ impl<'a> LineagePass<'a> {
             }
         }
 
-        // An alias list, as in `t AS x (a, b)`, names the columns by position.
+        // An alias list, as in `t AS x (a, b)`, names the columns by position. The lineage then
+        // depends on the order of the table's columns, which `is_positional` records.
         if let Some(item) = scope.items.last()
             && !item.renames.is_empty()
         {
@@ -544,8 +552,11 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    /// Adds both sides of a join to `scope`, and records the columns that join them.
+    /// Adds the FROM items on both sides of a join to `scope`, and records the table columns that
+    /// the join compares.
     fn trace_join(&mut self, join: &'a pb::JoinExpr, scope: &mut LineageScope<'a, '_>) {
+        // Each side appends one or more items to `scope.items`. These indexes mark where each side
+        // starts.
         let left_start = scope.items.len();
         if let Some(left) = &join.larg {
             self.trace_from_item(left, scope);
@@ -565,22 +576,25 @@ impl<'a> LineagePass<'a> {
         let using_names = join.using_clause.iter().filter_map(parse::as_string);
         let compared_names = using_names.chain(natural_names.iter().map(String::as_str));
         for name in compared_names {
-            let mut sum = LineageAccumulator::new();
+            let mut compared_columns = LineageAccumulator::new();
             for item in scope.items.iter().skip(left_start) {
-                self.trace_from_item_column(item, name, &mut sum);
+                self.trace_from_item_column(item, name, &mut compared_columns);
             }
-            self.record_indirect_uses(IndirectUse::Join, sum);
+            self.record_indirect_uses(IndirectUse::Join, compared_columns);
         }
 
-        // The columns of a natural join, or of a join with an alias, are not followed exactly.
+        // NATURAL merges columns, and an alias exposes them under a new name. Neither is followed
+        // exactly, so the lineage of such a join is marked as incomplete.
         let alias = join.alias.as_ref().or(join.join_using_alias.as_ref());
-        if !join.is_natural && alias.is_none() {
+        let is_plain_join = !join.is_natural && alias.is_none();
+        if is_plain_join {
             return;
         }
         self.lineage.partial = true;
         let columns = self.joined_columns(scope, left_start);
 
-        // An alias of the whole join hides the joined items. An alias of USING does not.
+        // `(a JOIN b …) AS j` hides `a` and `b` from the rest of the query, so they leave the
+        // scope. `USING (…) AS j` only adds a name.
         if join.alias.is_some() {
             scope.items.truncate(left_start);
         }

@@ -10,8 +10,12 @@ use super::{
 };
 
 impl<'a> LineagePass<'a> {
-    /// Analyses a write, and returns the columns of its RETURNING list if it has one. `outer` is
-    /// the scope of the enclosing query, for a write inside WITH.
+    /// Records the lineage of an INSERT, UPDATE, DELETE or MERGE: the columns that its stored
+    /// values come from, and the columns that select its rows.
+    ///
+    /// Returns the columns of the RETURNING list, which also become the statement's outputs.
+    /// Returns `None` if there is no such list or `node` is not a write. `outer` is the scope of
+    /// the enclosing query, for a write inside WITH.
     pub(super) fn trace_write(
         &mut self,
         node: &'a Node,
@@ -38,10 +42,10 @@ impl<'a> LineagePass<'a> {
         scope.items.push(target_item);
 
         // Each arm traces the clauses of its statement, and yields the RETURNING clause.
-        let returning = match statement {
+        let returning_clause = match statement {
             NodeEnum::InsertStmt(insert) => {
                 self.trace_insert(insert, target, &mut scope);
-                insert.returning_clause.as_ref()?
+                &insert.returning_clause
             }
             NodeEnum::UpdateStmt(update) => {
                 for item in &update.from_clause {
@@ -50,7 +54,7 @@ impl<'a> LineagePass<'a> {
                 self.trace_set_list(target, &update.target_list, &scope);
                 let filter = update.where_clause.as_deref();
                 self.trace_indirect_use(IndirectUse::Filter, filter, &scope);
-                update.returning_clause.as_ref()?
+                &update.returning_clause
             }
             NodeEnum::DeleteStmt(delete) => {
                 for item in &delete.using_clause {
@@ -58,15 +62,16 @@ impl<'a> LineagePass<'a> {
                 }
                 let filter = delete.where_clause.as_deref();
                 self.trace_indirect_use(IndirectUse::Filter, filter, &scope);
-                delete.returning_clause.as_ref()?
+                &delete.returning_clause
             }
             NodeEnum::MergeStmt(merge) => {
                 self.trace_merge(merge, &mut scope);
-                merge.returning_clause.as_ref()?
+                &merge.returning_clause
             }
             _ => return None,
         };
 
+        let returning = returning_clause.as_ref()?;
         let columns = self.trace_select_list(&returning.exprs, &scope);
         self.lineage.outputs = columns.iter().map(|column| column.value.clone()).collect();
         Some(columns)
@@ -86,7 +91,9 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    /// Records the values that an INSERT stores in `target`, which is `None` if it is not known.
+    /// Records, for each column that an INSERT fills, the table columns that its value comes from.
+    /// `target` is the written table, or `None` if it is not known. `scope` holds the statement's
+    /// WITH queries and its target.
     fn trace_insert(
         &mut self,
         insert: &'a pb::InsertStmt,
@@ -96,7 +103,8 @@ impl<'a> LineagePass<'a> {
         let source = insert.select_stmt.as_deref().and_then(|source| source.node.as_ref());
         let mut source_columns = Vec::new();
         if let Some(NodeEnum::SelectStmt(select)) = source {
-            // The source sees the WITH queries, but not the target.
+            // The source query can refer to the WITH queries, but not to the target. So the WITH
+            // queries are lent to a scope without FROM items, and moved back afterwards.
             let ctes = std::mem::take(&mut scope.ctes);
             let source_scope = LineageScope { items: Vec::new(), outer: scope.outer, ctes };
             match self.trace_select(select, Some(&source_scope)) {

@@ -220,36 +220,43 @@ fn integer_bounds(base: &str) -> Option<(i64, i64)> {
     }
 }
 
-/// Masks a number by changing it by at most `percent` percent. Returns `None` for other types.
+/// Returns an SQL expression that masks a numeric column by changing each value by at most
+/// `percent` percent. Returns `None` if the column is not a number.
+///
+/// The factor is derived from the value's own bytes, so equal values get equal noise. The result
+/// must fit the column's type, so each type limits it in its own way.
 pub(crate) fn noise_mask_sql(column: &MaskInput<'_>, percent: u8) -> Option<String> {
     let MaskInput { type_name, value, base, .. } = column;
     let bytes = canonical_bytes_sql(column)?;
     let factor = noise_factor_sql(&bytes, percent);
-    let changed = op(&format!("({value})::pg_catalog.numeric"), "*", &factor);
+    let noisy_numeric = op(&format!("({value})::pg_catalog.numeric"), "*", &factor);
 
     // An integer is rounded, and kept within the range of its type.
     if let Some((least, most)) = integer_bounds(base) {
         let least = format!("'{least}'::pg_catalog.numeric");
         let most = format!("'{most}'::pg_catalog.numeric");
-        let rounded = format!("pg_catalog.round({changed}, 0)");
+        let rounded = format!("pg_catalog.round({noisy_numeric}, 0)");
         return Some(clamp_sql(column, &rounded, &least, &most));
     }
 
     match *base {
         "numeric" => {
+            // A declared precision, as in `numeric(5, 2)`, gives a range like that of an integer.
             if let Some((least, most)) = numeric_bounds(type_name) {
-                return Some(clamp_sql(column, &changed, &least, &most));
+                return Some(clamp_sql(column, &noisy_numeric, &least, &most));
             }
             // Without a declared scale, the result keeps the scale of the value.
-            let rounded = format!("pg_catalog.round({changed}, pg_catalog.scale({value}))");
+            let rounded = format!("pg_catalog.round({noisy_numeric}, pg_catalog.scale({value}))");
             let magnitude_min = "0";
             Some(redact_extreme_numbers(column, value, magnitude_min, &rounded))
         }
         "real" | "double precision" => {
+            // A float could overflow or underflow when multiplied, so an extreme value is redacted
+            // instead.
             let input = format!("({value})::pg_catalog.float8");
             let product = op(&input, "*", &format!("{factor}::pg_catalog.float8"));
-            let noisy = format!("{product}::{type_name}");
-            Some(redact_extreme_numbers(column, &input, NOISE_INPUT_MIN, &noisy))
+            let noisy_float = format!("{product}::{type_name}");
+            Some(redact_extreme_numbers(column, &input, NOISE_INPUT_MIN, &noisy_float))
         }
         _ => None,
     }

@@ -15,10 +15,11 @@ use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 use crate::system_catalogs;
 
-/// Returns a relation's masks by column, including those of its partitions, parents and children.
-/// With `only`, the masks of its partitions and children are left out.
+/// Returns the mask, meaning the rule for hiding a value, that applies to each masked column of
+/// `relation`.
 ///
-/// A mask that cannot be computed from its column has the kind `redact`.
+/// The same rows can be read through a table's parents, partitions and children, so their masks
+/// apply too. `only` is SQL's ONLY, which leaves out partitions and children.
 pub(crate) fn effective_column_masks(
     catalog: &Catalog,
     masks: &ColumnMasks,
@@ -35,6 +36,7 @@ pub(crate) fn effective_column_masks(
             if relation.column(name).is_none() {
                 continue;
             }
+            // If several relatives mask the same column, their rules are merged into one.
             if let Some(earlier) = column_masks.get_mut(name) {
                 earlier.kind = earlier.kind.clone().combine(mask.kind.clone());
             } else {
@@ -43,7 +45,9 @@ pub(crate) fn effective_column_masks(
         }
     }
 
-    // Computing a mask needs the real value, which a limited role cannot read from a user table.
+    // A mask that is not constant is computed from the real value. That is impossible if the
+    // column's type does not support the mask, or if the session uses a limited role, which has no
+    // privilege on the masked columns of user tables. Such a mask falls back to redaction.
     let is_readable = !masks.is_for_limited_role() || relation.is_system();
     for (name, mask) in &mut column_masks {
         if is_constant(mask) {
@@ -138,11 +142,13 @@ impl MaskedSource<'_> {
         Ok(subquery_node(query, alias))
     }
 
-    /// Returns a query that reads the relation, with a mask in place of each masked column.
+    /// Returns the query that replaces a masked relation in the client's FROM clause. It has the
+    /// relation's column names, but selects a mask expression in place of each masked column.
     fn subselect_sql(&self) -> String {
         let relation = self.relation;
         let table = qualified_name(relation);
-        // Only the statistics catalogs have sort keys.
+        // The physical row order of a statistics catalog depends on the sampled values, so its rows
+        // are sorted to hide that order. No other relation has sort keys.
         let sort_keys = system_catalogs::order_hiding_sort_keys(&relation.schema, &relation.name);
         let is_statistics = !sort_keys.is_empty();
 
@@ -154,7 +160,9 @@ impl MaskedSource<'_> {
         }
         select_list.extend(self.system_columns.iter().map(|name| (*name).to_owned()));
 
-        // A query that names no column needs a privilege that a limited role may lack.
+        // If every column gets a constant mask, the query names no column. PostgreSQL then requires
+        // a privilege on some column, which the session's role may lack. An always-true condition
+        // on a system column avoids that check.
         let reads_no_column = relation.columns.iter().all(|column| {
             self.masked.contains_key(&column.name) && !self.computed.contains(&column.name)
         });

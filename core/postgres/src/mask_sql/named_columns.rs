@@ -85,7 +85,9 @@ impl Visitor for NamedColumns {
 
     fn range_var(&mut self, _: &mut pb::RangeVar) {}
 
-    /// Collects the column references in every clause of a query.
+    /// Collects the column names that a query mentions, so that the subquery which replaces a
+    /// masked table can omit the other columns. `x.children(self)` visits `x` and records its
+    /// column references in `self`.
     fn select(&mut self, select: &mut pb::SelectStmt) {
         // The pattern lists every field, so that a new clause cannot be overlooked.
         let pb::SelectStmt {
@@ -111,7 +113,8 @@ impl Visitor for NamedColumns {
             all: _,
         } = select;
 
-        // The rewrite may add dependent columns to GROUP BY.
+        // With GROUP BY, the masking rewrite may add references to columns that the client did not
+        // name. No column can be omitted then, which `has_unnamed_use` records.
         self.has_unnamed_use |= !group_clause.is_empty();
 
         let lists =

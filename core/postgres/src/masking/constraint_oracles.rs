@@ -38,8 +38,11 @@ pub(crate) fn probed_constraints(
     found
 }
 
-/// Returns true if `facts` remove values from a unique constraint on masked columns. Each may be a
-/// recent guess, whose successful insertion revealed that the value did not exist.
+/// Returns true if the statement described by `facts` deletes or overwrites values of a unique key
+/// that includes a masked column.
+///
+/// A client can test a guess at a hidden value by inserting it: success shows that no other row has
+/// that value. Each value that the statement removes may be such a guess.
 pub(crate) fn removes_masked_unique_values(
     catalog: &Catalog,
     masks: &ColumnMasks,

@@ -142,8 +142,12 @@ impl MaskRewriter<'_> {
         *condition = join_with_and(parts);
     }
 
-    /// If `conjunct` compares a matchable masked column with constants or parameters, returns the
-    /// same comparison on the real column.
+    /// Rewrites one AND term of a WHERE clause so that it compares a masked column's real value.
+    ///
+    /// A query normally sees only the mask, so `ssn = $1` would find nothing. Policy can let a user
+    /// match the column, which permits `=` and `IN` with constants or parameters, and `= ANY` with
+    /// a literal. Returns the new condition with the alias of the column's FROM item, or `None` if
+    /// the term does not qualify and must keep comparing the mask.
     fn as_equality_filter(
         &self,
         conjunct: &Node,
@@ -161,15 +165,18 @@ impl MaskRewriter<'_> {
         let right = comparison.rexpr.as_deref()?;
         let is_value_first = comparison.kind() == K::AexprOp && is_const_or_param(left);
         let (column, value) = if is_value_first { (right, left) } else { (left, right) };
-        let (entry, name, comparable) = self.resolve_matchable_masked_column(column, resolver)?;
+        let (entry, column_name, comparison_type) =
+            self.resolve_matchable_masked_column(column, resolver)?;
         let alias = entry.alias.clone();
 
-        // A subselect has only one relation, but a write's condition can see others too.
+        // The condition of a read moves into the subquery that masks the table, where no other
+        // table is visible. That of a write's target stays beside other tables, so it needs the
+        // alias.
         let qualifier = if entry.target { Some(alias.as_str()) } else { None };
 
         let condition = match (comparison.kind(), &value.node) {
             // `column = value`
-            (K::AexprOp, _) => comparable.equality_with(qualifier, &name, value)?,
+            (K::AexprOp, _) => comparison_type.equality_with(qualifier, &column_name, value)?,
             // `column = ANY(array)`. The array must be a literal. A parameter could hold every
             // possible value, which would amount to a range query.
             (K::AexprOpAny, _) => {
@@ -177,14 +184,18 @@ impl MaskRewriter<'_> {
                 if element_count > IN_LIST_VALUES_MAX {
                     return None;
                 }
-                let array = cast_to_builtin(value, &format!("{}[]", comparable.as_type));
-                build_equality(K::AexprOpAny, qualifier, &name, array)
+                let array = cast_to_builtin(value, &format!("{}[]", comparison_type.as_type));
+                build_equality(K::AexprOpAny, qualifier, &column_name, array)
             }
             // `column IN (a, b)` becomes `column = a OR column = b`.
             (K::AexprIn, Some(NodeEnum::List(list))) if list.items.len() <= IN_LIST_VALUES_MAX => {
                 let mut equalities = Vec::new();
                 for item in &list.items {
-                    equalities.push(comparable.equality_with(qualifier, &name, item)?);
+                    equalities.push(comparison_type.equality_with(
+                        qualifier,
+                        &column_name,
+                        item,
+                    )?);
                 }
                 join_conditions(pb::BoolExprType::OrExpr, equalities)?
             }
@@ -194,8 +205,9 @@ impl MaskRewriter<'_> {
         Some(EqualityFilter { alias, condition })
     }
 
-    /// Resolves `node` in the current query level. If it is a masked column that may be matched,
-    /// returns its entry, its real name and the type as which it is compared.
+    /// Checks whether `node` names a masked column that may be matched, meaning that policy lets an
+    /// equality filter compare its real value. If so, returns the column's FROM item (entry), its
+    /// name in the table, and the type as which it is compared. Returns `None` in case of doubt.
     fn resolve_matchable_masked_column<'r>(
         &self,
         node: &Node,
@@ -209,7 +221,8 @@ impl MaskRewriter<'_> {
             _ => return None,
         };
 
-        // Exactly one entry of this level must be able to supply the column.
+        // Only the innermost query is searched, and exactly one of its FROM items must be able to
+        // supply the column.
         let level = resolver.levels.last()?;
         let mut candidates = level.entries.iter().filter(|entry| match qualifier {
             Some(table) => entry.alias == table,
@@ -224,7 +237,8 @@ impl MaskRewriter<'_> {
             return None;
         };
 
-        // A filter can reach the real column only in a masking subselect or in a write's target.
+        // The real column is reachable in two places only: inside the masking subquery that
+        // `replaced` the table, and in the `target` of a write.
         if !entry.replaced && !entry.target {
             return None;
         }

@@ -23,8 +23,11 @@ const UNGROUPABLE_TYPES: [&str; 10] =
     ["json", "xml", "point", "line", "lseg", "box", "path", "polygon", "circle", "txid_snapshot"];
 
 impl MaskRewriter<'_> {
-    /// Adds to GROUP BY the columns that are functionally dependent on a grouped primary key.
-    /// PostgreSQL does not see that dependency once a subselect has replaced the table.
+    /// Keeps `SELECT t.name … GROUP BY t.id` valid after masking has replaced `t` with a subquery.
+    ///
+    /// PostgreSQL accepts an ungrouped column if its table's primary key is grouped, but a subquery
+    /// has no key. So the columns that the query uses are added to GROUP BY. Each has one value per
+    /// key, so the groups do not change.
     pub(crate) fn add_key_dependent_group_columns(
         &mut self,
         select: &mut pb::SelectStmt,
@@ -36,14 +39,17 @@ impl MaskRewriter<'_> {
             return;
         }
 
+        // An entry is a FROM item of this query. It is `replaced` if it became a masking subquery.
         let Some(level) = resolver.levels.last().cloned() else { return };
-        let mut unpaid_cost = 0;
+        let mut previous_search_cost = 0;
         for entry in level.entries.iter().filter(|entry| entry.replaced) {
-            // Charge for resolving the GROUP BY items, and for the previous entry's search.
+            // Hostile SQL could make this loop expensive, so it stops when the work budget runs
+            // out. The cost of a search is known only afterwards, so the next iteration pays for
+            // it.
             let output_cost = select.target_list.len() / OUTPUTS_PER_BUDGET_UNIT;
             let cost_per_item = entry.lookup_cost() + output_cost;
-            let cost = select.group_clause.len() * cost_per_item + unpaid_cost;
-            unpaid_cost = 0;
+            let grouping_cost = select.group_clause.len() * cost_per_item;
+            let cost = grouping_cost + std::mem::take(&mut previous_search_cost);
             if !resolver.charge_budget(cost, collector, self) {
                 return;
             }
@@ -58,7 +64,7 @@ impl MaskRewriter<'_> {
             let mut used =
                 UsedColumnFinder { entry, columns: BTreeSet::new(), whole_row: false, nodes: 0 };
             used.visit_output_clauses(select);
-            unpaid_cost = used.nodes * entry.lookup_cost();
+            previous_search_cost = used.nodes * entry.lookup_cost();
             group_by_used_columns(select, relation, used, &grouped);
         }
     }
@@ -189,7 +195,10 @@ fn grouped_columns(
     Some(items.filter_map(column_of_item).collect())
 }
 
-/// Adds the `used` columns of `relation` to GROUP BY, except those that are already `grouped`.
+/// Adds to GROUP BY the columns of `relation` that the query uses but has not `grouped` yet.
+///
+/// The query groups by the relation's primary key, so the groups do not change. The columns must be
+/// listed because masking replaces the table with a subquery, which has no key.
 fn group_by_used_columns(
     select: &mut pb::SelectStmt,
     relation: &Relation,
@@ -212,6 +221,8 @@ fn group_by_used_columns(
         }
         // An alias list renames the first columns.
         let visible_name = entry.renames.get(index).unwrap_or(&column.name);
+        // A type without equality, such as `json`, cannot be grouped. The select list takes such a
+        // column from any row of the group instead.
         if is_groupable(column) {
             select.group_clause.push(column_ref_node(&entry.alias, visible_name));
         } else {
@@ -268,15 +279,19 @@ fn aggregate_ungroupable_column(
     }
 }
 
-/// Replaces the references to a column in one output, also under casts and operators. If the
-/// output was named after that column, `column_name` becomes its alias.
+/// Puts `replacement` in place of each reference to a column in one select list item. Only casts
+/// and operators are searched for nested references.
+///
+/// PostgreSQL names the outputs `col` and `col::text` after the column. The replacement would
+/// change that name, so `column_name` becomes the alias of such an output.
 fn replace_column_in_output(
     output: &mut pb::ResTarget,
     is_reference: impl Fn(&Node) -> bool,
     replacement: &NodeEnum,
     column_name: &str,
 ) {
-    // An output without an alias is named after its column, unless an operator is applied.
+    // An output that applies an operator is not named after the column. The walk is top-down, so it
+    // meets the operator before the references under it.
     let mut is_named_after_column = true;
     let mut pending: Vec<&mut Node> = output.val.as_deref_mut().into_iter().collect();
     while let Some(operand) = pending.pop() {

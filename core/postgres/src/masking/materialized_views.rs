@@ -12,18 +12,22 @@ use crate::lineage::{self, ViewExpansion};
 use crate::mask_sql::mask;
 
 impl NameResolver<'_> {
-    /// Returns true if reads of a materialized view must be refused.
+    /// Returns true if reads of a materialized view must be refused, because they could reveal the
+    /// real values of masked columns.
     ///
-    /// The view is readable only if every column that derives from a masked column is masked
-    /// itself, and its set of rows does not depend on masked columns. Anything unknown causes a
-    /// refusal (E2).
+    /// The view stores real data from its last refresh, so masks on its base tables do not protect
+    /// it. It is readable only if every column that derives from a masked column is masked itself,
+    /// and its set of rows does not depend on masked columns. Anything unknown causes a refusal
+    /// (E2).
     pub(crate) fn must_refuse_matview(
         &self,
         view: &Relation,
         masks: &ColumnMasks,
         code: &CodeTracker,
     ) -> bool {
-        // The definition must be fully understood.
+        // Two analyses of the definition must both be complete. `facts` lists everything that it
+        // reads, and the lineage trace shows which base columns feed each output or select the
+        // rows.
         let facts = self.view_definition_facts(view, code);
         let Some(definition) = view.definition.as_deref() else { return true };
         let traced = lineage::trace_view_definition(definition, self.catalog, ViewExpansion::All);
@@ -51,8 +55,11 @@ impl NameResolver<'_> {
             traced_sources.extend(output.value.sources.iter().copied());
         }
 
-        // No masked column may be read where the lineage does not show it, as in a function body.
-        self.base_columns_read(view, &facts).difference(&traced_sources).any(is_masked)
+        // The trace does not look into function bodies. A masked column that is read, but feeds no
+        // traced output, may therefore reach the view in an unknown way.
+        let columns_read = self.base_columns_read(view, &facts);
+        let mut untraced_reads = columns_read.difference(&traced_sources);
+        untraced_reads.any(is_masked)
     }
 
     /// Returns the columns that the definition of `view` reads, according to its `facts`.

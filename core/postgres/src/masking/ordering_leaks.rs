@@ -115,8 +115,10 @@ impl FactCollector {
     }
 }
 
-/// Records the columns that select the rows of a materialized view. Its size after a REFRESH shows
-/// whether they matched.
+/// Records the base columns that a materialized view compares in its filters and joins.
+///
+/// REFRESH evaluates those conditions on real values, and the view's size then shows how many rows
+/// matched. A later check can thus object if one of these columns is masked.
 pub(crate) fn record_matview_filter_columns(
     collector: &mut FactCollector,
     view: &Relation,

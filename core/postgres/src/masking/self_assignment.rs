@@ -15,8 +15,11 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 
 impl Analyzer<'_> {
-    /// Analyses the SET list of a write, and protects its masked columns from write-back.
-    /// `relation` is the write's target if that is known, and `with` is the write's WITH clause.
+    /// Records the columns that the SET list `targets` reads. Then rewrites the list so that a
+    /// client cannot save a mask that it was shown, such as `***`, over the real value.
+    ///
+    /// `relation` is the written table if that is known, `entry` is its FROM item, and `with` is
+    /// the write's WITH clause.
     pub(crate) fn analyze_set_list(
         &mut self,
         targets: &mut Vec<Node>,
@@ -24,9 +27,11 @@ impl Analyzer<'_> {
         entry: &RangeEntry,
         with: &mut Option<pb::WithClause>,
     ) {
+        // `SET (a, b) = (x, y)` is handled as `SET a = x, b = y`.
         client_values::split_row_assignments(targets);
 
-        // When rewritten SQL is checked, every reference is recorded and nothing is rewritten.
+        // Rewritten SQL is analysed a second time to verify it, and only then is `references` set.
+        // That pass visits every expression to record its column references, and rewrites nothing.
         if let Some(references) = &mut self.collector.references {
             references.note_write_back_guards(targets);
             for target in targets.iter_mut() {
@@ -35,7 +40,8 @@ impl Analyzer<'_> {
             return;
         }
 
-        // Record the reads. An assignment that only keeps a column's value does not read it.
+        // Record the reads. `analyze_assignment` does not count `SET a = a` as a read, whereas
+        // `children` visits the whole expression.
         for target in targets.iter_mut() {
             match target.node.as_mut() {
                 Some(NodeEnum::ResTarget(assignment)) if relation.is_some() => {

@@ -121,8 +121,12 @@ impl MaskRewriter<'_> {
         select.target_list = outputs;
     }
 
-    /// Returns the columns that replace `target` if it is a `*` over added system columns. Returns
-    /// `None` if it stays as it is. `entries` are the FROM items of the query.
+    /// Returns the explicit columns that must replace the select list item `target`, or `None` if
+    /// it stays as it is. `entries` are the FROM items of the query.
+    ///
+    /// Masking replaces a table with a subquery, which exposes requested system columns such as
+    /// `ctid` as ordinary columns. A `*` would then wrongly include them, so it is spelled out. If
+    /// that is impossible, the statement is refused.
     fn star_columns(
         &mut self,
         target: &Node,
@@ -131,6 +135,8 @@ impl MaskRewriter<'_> {
         resolver: &mut NameResolver<'_>,
         collector: &mut FactCollector,
     ) -> Option<Vec<Node>> {
+        // Only `*` and `alias.*` are expanded. Expansion is charged to the analysis budget, which
+        // bounds the work for hostile SQL.
         let qualifier = star_qualifier(target)?;
         if !resolver.charge_budget_for_lookup(collector, self) {
             return None;

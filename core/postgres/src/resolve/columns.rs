@@ -93,14 +93,19 @@ impl ColumnMatches {
         }
     }
 
-    /// Adds the entries of `level` that have the column `name` as candidates. Returns true if an
-    /// entry of this level may supply the column.
+    /// Continues the search for the unqualified column `name` in one query level, by adding the
+    /// level's FROM items (entries) that have the column to the candidates. Returns true if some
+    /// entry of this level has the column or may have it.
+    ///
+    /// Also updates two flags. `has_other_source` means that something besides the candidates may
+    /// supply the name. `is_column` means that the name is certainly a column, and not a whole row.
     fn add_visible_level(
         &mut self,
         level: &QueryLevel,
         name: &str,
         is_rewritten_sql: bool,
     ) -> bool {
+        // In ORDER BY and similar clauses, the name may also mean an output column.
         self.has_other_source |= level.outputs_visible;
 
         let mut may_have_column = false;
@@ -119,16 +124,23 @@ impl ColumnMatches {
             may_have_column = true;
         }
 
-        // In rewritten SQL, every masking subselect counts as another source, but it cannot make a
-        // name skip this level.
+        // Another possible source makes the match uncertain. That does not hold for rewritten SQL,
+        // where each masking subquery counts as such a source but cannot make a name skip this
+        // level.
         let is_certain = !self.has_other_source || is_rewritten_sql;
-        self.is_column |= has_ordinary_column && is_certain && !level.partly_visible;
+        // PostgreSQL may hide the matching entry from a clause that sees only part of the level.
+        let is_visible = !level.partly_visible;
+        self.is_column |= has_ordinary_column && is_certain && is_visible;
         may_have_column
     }
 }
 
 impl Analyzer<'_> {
-    /// Resolves a column reference in an expression, and records what it reads.
+    /// Finds the FROM items (entries) that a column reference can mean, and records what it reads
+    /// from them. An unknown table name makes the statement opaque, meaning not fully analysed.
+    ///
+    /// The reference itself may be edited, so that it still resolves after masking has replaced its
+    /// table with a subquery.
     pub(crate) fn resolve_column(&mut self, column: &mut pb::ColumnRef) {
         if !self.resolver.charge_budget_for_lookup(&mut self.collector, &mut self.rewriter) {
             return;
@@ -139,6 +151,7 @@ impl Analyzer<'_> {
         let Some((last_field, qualifier)) = fields.split_last() else { return };
         let is_star = column.fields.last().is_some_and(|field| parse::as_string(field).is_none());
         let Some((table, before_table)) = qualifier.split_last() else {
+            // There is no table name, so this is a bare `*` or a bare `name`.
             if is_star {
                 self.record_star_reads();
             } else {
@@ -156,8 +169,9 @@ impl Analyzer<'_> {
         let name = if is_star { None } else { Some(last_field.as_str()) };
         self.resolve_qualified_column(&entries, name, &fields);
 
-        // The subselect that replaces a table has no schema, so the reference must lose it too. The
-        // shorter reference must still match exactly the same entries.
+        // The subquery that `replaced` a table has an alias but no schema, so `schema.table.name`
+        // must become `table.name`. If the shorter form matches more entries, PostgreSQL could pick
+        // one that was not analysed, so the statement is refused.
         if nearest.replaced && schema.is_some() {
             let (entries_of_any_schema, _) = self.resolver.find_entries(None, table);
             if entries_of_any_schema.all().count() != entries.all().count() {
@@ -176,8 +190,11 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Resolves `alias.name`, or `alias.*` if `name` is `None`. `entries` are those that match the
-    /// alias, and `written` holds the parts of the reference as the client wrote it.
+    /// Records what `alias.name` reads, or `alias.*` if `name` is `None`.
+    ///
+    /// `entries` are the FROM items with that alias, innermost (nearest) first. `written` holds the
+    /// parts of the reference as the client wrote it. Only the nearest entry can cause the
+    /// reference to be rewritten. The others just count as read.
     fn resolve_qualified_column(
         &mut self,
         entries: &EntryMatches,
@@ -185,6 +202,8 @@ impl Analyzer<'_> {
         written: &[String],
     ) {
         let Some(nearest) = entries.candidates.first() else { return };
+        // A mistake about scopes must not hide a read, so outer entries with this alias may count
+        // too.
         let read_entries = entries.counted_as_read(nearest, &self.resolver, &self.rewriter);
         let Some(name) = name else {
             for entry in read_entries {
@@ -197,7 +216,8 @@ impl Analyzer<'_> {
         // PL/pgSQL does not: a variable has the field, or the function fails.
         let is_variable = entries.all().all(|entry| self.resolver.is_plpgsql_variable(entry));
         let may_be_call = !is_variable && !all_entries_have_column(entries, name);
-        let is_function = may_be_call && self.record_dot_notation_call(name);
+        // `record_dot_notation_call` records the call, and returns whether such a function exists.
+        let is_function = if may_be_call { self.record_dot_notation_call(name) } else { false };
 
         for (index, entry) in read_entries.into_iter().enumerate() {
             let is_nearest = index == 0;
@@ -205,7 +225,8 @@ impl Analyzer<'_> {
                 ColumnLookup::Column(column) => {
                     self.record_column_read(entry, &column, is_nearest.then_some(written));
                 }
-                // The reads of a derived entry were recorded where it was defined.
+                // The entry is a subquery, CTE or function, whose reads were recorded where it was
+                // defined.
                 ColumnLookup::Maybe | ColumnLookup::Derived => {}
                 ColumnLookup::System(column)
                     if !is_function && !self.resolver.is_type_name(&column) =>
@@ -215,12 +236,14 @@ impl Analyzer<'_> {
                         entry, &column, is_nearest, collector, rewriter, clause,
                     );
                 }
-                // The name may be a function of the whole row, or a cast of it.
+                // The name may be a function of the whole row, or a cast of it, so all columns
+                // count as read.
                 ColumnLookup::System(_) | ColumnLookup::None => self.record_entry_read(entry, None),
             }
         }
 
-        // A name that is neither a function nor a column of any candidate is unknown.
+        // A name that is neither a function nor a column of any candidate is unknown, so the
+        // statement is marked as not fully analysed.
         let lacks_column =
             |entry: &Rc<RangeEntry>| entry.look_up_column(name) == ColumnLookup::None;
         if !is_function && entries.candidates.iter().all(lacks_column) {
@@ -254,17 +277,27 @@ impl Analyzer<'_> {
         self.record_entry_read(entry, Some(column));
     }
 
-    /// Resolves a name without a qualifier, which can mean a column or a whole row.
+    /// Records what a bare `name` reads. It can mean a column of a FROM item (entry), or the whole
+    /// row of the entry with that alias.
+    ///
+    /// For both meanings, the `candidates` are the entries that PostgreSQL may choose. The
+    /// `shadowed` entries also match, but belong to outer queries and should be hidden by an inner
+    /// match.
     fn resolve_unqualified_column(&mut self, reference: &mut pb::ColumnRef, name: &str) {
         let Self { resolver, collector, rewriter, .. } = self;
         let (columns, rows) = resolver.columns_and_rows_named(name, collector);
 
-        // A mistake about scopes must not expose a masked write target (E7). Either the name is
-        // bound to its inner entry, or the shadowed entries count as read too.
+        // The table that a statement writes is not replaced by a masking subquery. If this analysis
+        // wrongly took it for shadowed, the name could read its real values (E7). So the reference
+        // is qualified with the inner entry's alias. If that fails, the shadowed entries count as
+        // read.
         let exposes_target =
             resolver.shadows_masked_target(name, &columns.entries, &rows, rewriter);
-        let reads_shadowed = resolver.reads_all_scopes
-            || (exposes_target && !self.bind_to_inner_entry(reference, &columns, name));
+        let mut reads_shadowed = resolver.reads_all_scopes;
+        if exposes_target && !reads_shadowed {
+            let is_bound = self.bind_to_inner_entry(reference, &columns, name);
+            reads_shadowed = !is_bound;
+        }
 
         let mut column_entries = columns.entries.candidates;
         let mut row_entries = rows.candidates;
@@ -273,7 +306,8 @@ impl Analyzer<'_> {
             row_entries.extend(rows.shadowed);
         }
 
-        // Record a read for every meaning that remains.
+        // Record a read for every meaning that remains. Only the innermost (nearest) entry can
+        // cause the reference to be rewritten.
         for (index, entry) in column_entries.iter().enumerate() {
             let is_nearest = index == 0;
             match entry.look_up_column(name) {
@@ -296,8 +330,13 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Qualifies `reference` with the inner entry that was chosen for it, so that it cannot mean a
-    /// write's target. Returns false if it cannot be bound to that entry with certainty.
+    /// Makes sure that a bare column `name` in a subquery means the subquery's own FROM item
+    /// (entry), normally by rewriting `reference` to `alias.name`.
+    ///
+    /// The name also matches the table that the outer statement writes (the target), whose real
+    /// values are not masked. Returns true if the name can no longer reach that table. Returns
+    /// false, and changes nothing, if that cannot be guaranteed. `columns` holds the matches for
+    /// `name`.
     fn bind_to_inner_entry(
         &mut self,
         reference: &mut pb::ColumnRef,
@@ -310,7 +349,8 @@ impl Analyzer<'_> {
             return false;
         }
 
-        // The rewrite wrote this entry's select list, so the column is there.
+        // A `replaced` entry is a masking subquery that Writ generated. It certainly has the
+        // column, so the name needs no qualifier.
         if entry.replaced {
             return true;
         }
@@ -324,7 +364,8 @@ impl Analyzer<'_> {
             return false;
         }
 
-        // If the column is missing after all, PostgreSQL reads the qualified name as a call.
+        // If the catalog is out of date and the column is missing, PostgreSQL reads `alias.name` as
+        // the call `name(alias)`. That possible call must be recorded.
         self.record_dot_notation_call(name);
 
         let alias = pb::String { sval: entry.alias.clone() };
@@ -397,8 +438,12 @@ impl NameResolver<'_> {
         ))
     }
 
-    /// Records a reference to the system column `column` of `entry`. `is_nearest` is true if that
-    /// entry is the innermost match for the reference.
+    /// Handles a reference to a system column, such as `ctid`, of the FROM item `entry`. Records
+    /// the table as read, and adapts the reference if masking has replaced the table with a
+    /// subquery.
+    ///
+    /// A name can match FROM items at several query levels. `is_nearest` is true for the innermost
+    /// one.
     fn resolve_system_column(
         &self,
         entry: &RangeEntry,
@@ -408,7 +453,8 @@ impl NameResolver<'_> {
         rewriter: &mut MaskRewriter<'_>,
         clause: &ClauseContext,
     ) {
-        // PostgreSQL requires the SELECT privilege here, even on the target of a write.
+        // PostgreSQL requires the SELECT privilege for a system column, even on the table that a
+        // statement writes. So this counts as a read of the table, with no user columns.
         if let RangeSource::Relation { schema, name, only, .. } = &entry.source
             && let Some(relation) = self.catalog.relation(schema, name)
         {
@@ -420,8 +466,8 @@ impl NameResolver<'_> {
             return;
         }
 
-        // A subselect has only the system columns that it passes through. If it replaces a single
-        // table, `tableoid` becomes a constant.
+        // A subquery has only the system columns that it passes through. `entry.oid` is set if it
+        // stands for a single table, so `tableoid` can be replaced with that constant.
         if let Some(oid) = entry.oid
             && column == "tableoid"
         {

@@ -36,7 +36,11 @@ pub struct CatalogDependencies<'c> {
     pub domains: Vec<&'c UserDomain>,
 }
 
-/// Returns all objects that `texts` may depend on. `facts` are their statement facts.
+/// Returns every user-defined object (relation, function, operator, cast or domain) that the SQL in
+/// `texts` may depend on. An approval of the SQL lapses if one of them changes.
+///
+/// The search errs on the side of too much: each word of the SQL, and of each definition that it
+/// finds, counts as a possible object name. `facts` is the result of analysing `texts`.
 #[must_use]
 pub fn find_dependencies<'c>(
     texts: &[&str],
@@ -58,14 +62,16 @@ pub fn find_dependencies<'c>(
     for text in texts {
         search.collect_words(text);
     }
-    // The dependencies of temporary views and triggers are not in the catalog.
+    // The catalog lacks the definitions of temporary views and triggers. SQL that names one
+    // therefore runs unknown code, which may use any view or function.
     let uses_temporary_code = names.temp_with_code.iter().any(|name| search.words.contains(name));
     search.has_unknown_code |= uses_temporary_code;
     for used in facts.reads.iter().chain(&facts.writes) {
         search.add_relation(used.oid);
     }
 
-    // DDL fires event triggers. Only a superuser makes them, so what they call is not followed.
+    // DDL fires event triggers, which are listed under no relation. Only a superuser can create
+    // them, so their functions are added without following what they call.
     if !facts.defines.is_empty() {
         const NO_RELATION: u32 = 0;
         for hook in catalog.relation_hooks(NO_RELATION) {
@@ -230,7 +236,8 @@ impl<'c> DependencySearch<'c> {
         self.add_casts_and_domains();
     }
 
-    /// Adds a relation, its implicit code, and the relations that change with it.
+    /// Adds the relation `first_oid` to the objects that a statement depends on, with the functions
+    /// that it runs implicitly (triggers, defaults, policies) and the relations that it involves.
     fn add_relation(&mut self, first_oid: u32) {
         let catalog = self.catalog;
         let mut pending = vec![first_oid];
@@ -245,7 +252,8 @@ impl<'c> DependencySearch<'c> {
                 continue;
             }
 
-            // A view's query and the column types can name further objects.
+            // A view's query and the column types can name further objects. Their words are
+            // collected here, and the caller's next round looks them up as names.
             self.collect_words(relation.definition.as_deref().unwrap_or_default());
             for column in &relation.columns {
                 // The server's own types are printed without a schema.

@@ -82,8 +82,11 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Analyses the items of GROUP BY, where an unqualified name matches an input column first, and
-    /// then an output column. `outputs` are the known names of the output columns.
+    /// Records the columns that the items of GROUP BY read.
+    ///
+    /// PostgreSQL matches a bare name with an input column (from FROM) first, and then with an
+    /// output column (from the select list). `outputs` are the known names of the output columns.
+    /// `item.children(self)` analyses an item as an ordinary expression over the input columns.
     pub(crate) fn analyze_group_items(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
         for item in items {
             if let Some(NodeEnum::GroupingSet(set)) = item.node.as_mut() {
@@ -104,7 +107,10 @@ impl Analyzer<'_> {
                 item.children(self);
                 continue;
             };
-            if !self.resolver.charge_budget_for_lookup(&mut self.collector, &mut self.rewriter) {
+            // If the analysis budget is exhausted, the statement is marked as not fully analysed.
+            let has_budget =
+                self.resolver.charge_budget_for_lookup(&mut self.collector, &mut self.rewriter);
+            if !has_budget {
                 continue;
             }
             if self.resolver.is_input_column(name) {
@@ -112,7 +118,8 @@ impl Analyzer<'_> {
                 continue;
             }
 
-            // A name that can only mean an output column reads nothing beyond the select list.
+            // A name that can only mean an output column reads nothing beyond the select list. Any
+            // other name could be either kind, so it is resolved with both in scope.
             let is_only_output = outputs.contains(name) && !self.resolver.may_be_input_column(name);
             if !is_only_output {
                 self.with_output_columns_in_scope(|walk| walk.node(item));

@@ -146,8 +146,11 @@ pub(crate) fn is_relation_name_in_use(resolver: &NameResolver<'_>, name: &str) -
         || resolver.names.temp_relations.iter().any(|it| it == name)
 }
 
-/// Records and returns the schema of the relation in object number `index` of a DROP or COMMENT.
-/// Returns `None` if the object has no unqualified relation name, or if it cannot be qualified.
+/// Chooses the schema to insert before an unqualified relation name in DROP or COMMENT, so that the
+/// server cannot resolve the name to another relation than the one that was authorized.
+///
+/// `object` is number `index` in the statement's list. The schema is recorded for the rewrite and
+/// returned. Returns `None` if the object has no unqualified relation name, or cannot be qualified.
 pub(crate) fn qualify_drop_or_comment_target(
     resolver: &mut NameResolver<'_>,
     index: usize,
@@ -160,13 +163,15 @@ pub(crate) fn qualify_drop_or_comment_target(
     let name = unqualified_relation_of(object?, kind)?;
     let resolved = resolver.names.resolve_relation_name(resolver.catalog, "", name);
 
-    // The edge knows only the session's temporary indexes.
+    // The only indexes that Writ knows are the session's temporary ones, so the schema of any other
+    // index is unknown.
     if kind == pb::ObjectType::ObjectIndex && resolved != ResolvedRelation::Temporary {
         return None;
     }
 
-    // A name that means nothing now must not reach a relation that is outside the path. It is
-    // qualified with a schema in which it was not found.
+    // The name may resolve to nothing now, but exist in a schema outside the search path. A change
+    // of the path could then expose that relation. Qualifying the name with a schema in which it
+    // was not found keeps it unresolved.
     let is_outside_path =
         resolved == ResolvedRelation::Unknown && is_relation_name_in_use(resolver, name);
     let schema = if is_outside_path {
@@ -181,6 +186,8 @@ pub(crate) fn qualify_drop_or_comment_target(
     if !can_qualify(resolver, script, clause) {
         return None;
     }
+    // These names have no location in the parse tree, so they are identified by statement and
+    // index.
     let statement_number = collector.facts.statements;
     resolver.qualifiers.by_list_index.insert((statement_number, index), schema.clone());
     Some(schema)
@@ -207,8 +214,12 @@ fn unqualified_relation_of(object: &Node, kind: pb::ObjectType) -> Option<&str> 
     Some(parse::as_string(name).unwrap_or_default())
 }
 
-/// Qualifies a function name if another search path could find another function. If it cannot be
-/// qualified, returns the functions that the call may still reach under such a path.
+/// Protects a call of the unqualified function `name` against a change of `search_path` between
+/// analysis and execution, which could make it reach a namesake in another schema.
+///
+/// If there is such a namesake, the rewrite is told to insert the schema at `location`. Where that
+/// is impossible, returns the oids of the namesakes, which the caller must treat as called too.
+/// Otherwise, or in a view or a body with a known search path, returns an empty list.
 pub(crate) fn qualify_function(
     resolver: &mut NameResolver<'_>,
     name: &str,
@@ -230,7 +241,8 @@ pub(crate) fn qualify_function(
         return Vec::new();
     }
 
-    // A view's names are already resolved, and a body is safe while the path is the known one.
+    // A view's names were resolved when it was created. A function body cannot be rewritten, but
+    // needs no qualifier as long as its search path is known.
     let has_known_path = clause.in_body && !path_may_have_changed(resolver);
     if resolver.is_inside_view() || has_known_path {
         return Vec::new();
@@ -270,7 +282,11 @@ fn resolved_schema(
 }
 
 impl NameResolver<'_> {
-    /// Records the schema that a relation name resolved to, so that the rewrite can insert it.
+    /// Ties an unqualified relation name to the schema that it `resolved` to, by recording a
+    /// qualifier for the rewrite to insert. The server resolves the name again at execution, and
+    /// could otherwise find another relation than the one that was authorized.
+    ///
+    /// Also counts the references to temporary relations.
     pub(crate) fn qualify_relation(
         &mut self,
         relation: &pb::RangeVar,
@@ -284,7 +300,8 @@ impl NameResolver<'_> {
             return;
         }
 
-        // A name that has a schema needs no qualifier.
+        // A name that has a schema needs no qualifier. But a numbered temporary schema, such as
+        // `pg_temp_3`, may not be this session's, so the analysis cannot rely on it.
         let written_schema = &relation.schemaname;
         if !written_schema.is_empty() {
             if !self.names.search_path.contains(written_schema) {
@@ -306,8 +323,8 @@ impl NameResolver<'_> {
             return add_qualifier(self, relation.location, &schema, script, clause);
         }
 
-        // A function body cannot be rewritten. A name in it is therefore unknown if another
-        // relation has that name too, and the name could come to mean that relation.
+        // A stored function body cannot be rewritten. If another relation has the same name and
+        // could take this one's place, the name is reported as unreliable (stale) instead.
         let own_count = usize::from(matches!(resolved, ResolvedRelation::Relation(_)));
         let has_namesake = self.catalog.relations_named(name).count() > own_count;
         if !has_namesake {
@@ -323,7 +340,12 @@ impl NameResolver<'_> {
 }
 
 impl PendingQualifiers {
-    /// Returns all qualifiers by their byte offsets in `text`. Fails if one has no known place.
+    /// Returns the schema qualifiers to insert into `text`, keyed by the byte offset of the name
+    /// that each precedes. Fails if the offset of a name cannot be determined.
+    ///
+    /// They come from three collections. `names` already has offsets. `by_list_index` identifies
+    /// the names in DROP and COMMENT by statement number and list position. `in_blocks` has offsets
+    /// relative to the body of a DO block.
     pub(crate) fn into_offsets(
         self,
         text: &str,
@@ -335,6 +357,7 @@ impl PendingQualifiers {
         // The names in DROP and COMMENT have no locations, so they are found among the tokens. The
         // entries are sorted by statement, so each statement is scanned once.
         let tokens = if self.by_list_index.is_empty() { Vec::new() } else { token_ranges(text) };
+        // Statement numbers start at 1, so 0 means that none has been scanned yet.
         let mut scanned_statement = 0;
         let mut name_offsets = Vec::new();
         for ((statement, name_index), schema) in self.by_list_index {
@@ -351,8 +374,9 @@ impl PendingQualifiers {
             qualifiers.insert(offset, schema);
         }
 
-        // A name in a DO block has an offset in the value of a string constant. Only between dollar
-        // quotes is that value the same as its text. A `$` in the schema could end the quotes.
+        // A DO body is a string constant. Offsets in its value match those in `text` only between
+        // dollar quotes, which have no escapes. A `$` in the inserted schema could end those
+        // quotes.
         for ((constant_start, offset), schema) in self.in_blocks {
             let body_start = match Self::dollar_quoted_body_start(text, constant_start) {
                 Some(body_start) if !schema.contains('$') => body_start,

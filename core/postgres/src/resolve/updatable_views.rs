@@ -119,8 +119,8 @@ impl Analyzer<'_> {
 }
 
 impl NameResolver<'_> {
-    /// Returns the relation that a view selects from, or `None` unless its FROM clause consists of
-    /// one known relation.
+    /// Returns the base relation to which PostgreSQL passes a write to `view`, and the base column
+    /// of each view column. Returns `None` unless the view's FROM clause is one known relation.
     pub(crate) fn find_view_base(
         &mut self,
         view: &Relation,
@@ -135,16 +135,18 @@ impl NameResolver<'_> {
             return None;
         };
 
-        // The definition's names do not follow the session's search path, so that is set aside.
+        // A view's names were bound when it was created. So the base relation is resolved without
+        // the session's search path, and ignoring whether earlier statements have changed what
+        // names mean. The session's state is saved here and restored below.
         let view_names = NameContext { search_path: Vec::new(), ..NameContext::default() };
         let session_names = std::mem::replace(&mut self.names, Cow::Owned(view_names));
-        let names_changed = std::mem::take(&mut script.names_changed);
+        let session_names_changed = std::mem::take(&mut script.names_changed);
         self.view_depth += 1;
 
         let resolved = collector.resolve_relation(from, self, script, clause);
 
         self.view_depth -= 1;
-        script.names_changed = names_changed;
+        script.names_changed = session_names_changed;
         self.names = session_names;
 
         // Map each output of the view to its base column, if it is a plain reference.

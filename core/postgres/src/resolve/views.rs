@@ -26,7 +26,11 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Parses and analyses a view's definition, and returns the resulting query.
+    /// Parses the `definition` of a view, analyses it like a subquery, and returns it with any
+    /// masking rewrites applied. Fails if it cannot be parsed or exceeds a limit.
+    ///
+    /// The analyser is in the middle of the query that uses the view. Its name resolution state is
+    /// therefore saved and cleared for the definition, and restored afterwards.
     pub(crate) fn expand_view(
         &mut self,
         view: &Relation,
@@ -47,25 +51,28 @@ impl Analyzer<'_> {
         }
         let mut select = parse::parse_query(definition)?;
 
-        // The definition's names do not follow the session's search path. The bodies of the
-        // functions that it calls do, so the session's names are kept for them.
+        // A view's names were bound at creation, so they do not follow the session's search path.
+        // The bodies of the functions that it calls do, so `bodies.session` keeps that path for
+        // them.
         let view_names = NameContext { search_path: Vec::new(), ..NameContext::default() };
         let outer_names = std::mem::replace(&mut resolver.names, Cow::Owned(view_names));
         if code.bodies.session.is_none() {
             code.bodies.session = Some(NameContext::clone(&outer_names));
         }
 
-        // The definition sees nothing of the query that uses the view.
+        // The definition cannot see the FROM items (`levels`) or CTEs of the outer query. Nor is it
+        // affected if earlier statements have changed what names mean.
         let outer_levels = std::mem::take(&mut resolver.levels);
         let outer_ctes = std::mem::take(&mut resolver.ctes);
-        let names_changed = std::mem::take(&mut script.names_changed);
+        let outer_names_changed = std::mem::take(&mut script.names_changed);
         resolver.view_depth += 1;
 
         self.analyze_select(&mut select);
 
+        // Restore the state of the outer query.
         let Self { resolver, script, .. } = self;
         resolver.view_depth -= 1;
-        script.names_changed = names_changed;
+        script.names_changed = outer_names_changed;
         resolver.ctes = outer_ctes;
         resolver.levels = outer_levels;
         resolver.names = outer_names;

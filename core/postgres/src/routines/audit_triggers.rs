@@ -177,7 +177,12 @@ impl<'t> TriggerBodyScan<'_, 't> {
         }
     }
 
-    /// Adds the columns that an INSERT fills to `writes`. Its table is named at token `name_start`.
+    /// Adds to `writes` the columns that an INSERT in a trigger function fills, each with the
+    /// tokens of the value that it gets.
+    ///
+    /// `statement` is a list of lower-case tokens, in which the table's name starts at
+    /// `name_start`. The name is not resolved exactly, so every relation that it may mean is
+    /// covered.
     fn add_insert_writes(
         &self,
         statement: &'t [String],
@@ -193,20 +198,21 @@ impl<'t> TriggerBodyScan<'_, 't> {
         let source = statement.get(source_start..).unwrap_or_default();
         let set_clause = Self::tokens_after_do_update(source);
 
-        // Dynamic SQL has its values elsewhere in the statement.
+        // EXECUTE assembles its SQL from strings and arguments, so the column list and VALUES
+        // cannot be relied on. Any column may then get its value from any token of the statement.
         let is_dynamic = statement.iter().any(|token| token == "execute");
         let dynamic_source = if is_dynamic { Some(statement) } else { None };
         let first_row =
             if is_dynamic { None } else { Self::first_values_row(statement, source_start) };
 
         for relation in relations {
-            let names: Vec<String> = match &column_list {
+            let column_names: Vec<String> = match &column_list {
                 Some(listed) if !is_dynamic => listed.iter().map(|name| name.concat()).collect(),
                 _ => relation.columns.iter().map(|column| column.name.to_lowercase()).collect(),
             };
             writes.extend(Self::inserted_columns(
                 relation,
-                &names,
+                &column_names,
                 first_row.as_deref(),
                 statement,
             ));

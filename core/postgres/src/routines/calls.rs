@@ -35,9 +35,11 @@ pub(crate) fn is_populate_record_function(name: &str) -> bool {
 }
 
 impl Analyzer<'_> {
-    /// Analyses a function call in an expression.
+    /// Records the function that a call runs and the effects that it has, and then analyses its
+    /// arguments. The call may be edited to keep it valid after masking.
     pub(crate) fn analyze_call(&mut self, call: &mut pb::FuncCall) {
-        // A later check compares these locations with all calls in the client's SQL.
+        // A later check verifies that the analysis missed no call in the client's SQL, so the
+        // location of each is recorded. Views and function bodies are not part of that text.
         let is_client_sql = !self.resolver.is_inside_view() && !self.clause.in_body;
         if is_client_sql {
             self.code.implicit_uses.calls.insert(call.location);
@@ -51,7 +53,8 @@ impl Analyzer<'_> {
         };
         self.record_call(&name_parts, only_argument);
 
-        // Bind an unqualified name to its schema, or else record what other search paths can reach.
+        // The search path may change before the call runs, so an unqualified name gets its schema.
+        // If that is impossible, every function that it could reach counts as called.
         if let [unqualified] = name_parts.as_slice() {
             let Self { resolver, script, clause, .. } = self;
             let still_reachable =
@@ -61,6 +64,7 @@ impl Analyzer<'_> {
             }
         }
 
+        // Some built-in functions have effects that depend on their arguments.
         let name = name_parts.last().map_or("", String::as_str);
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
         collector.record_effects_of_arguments(name, &call.args, resolver, clause);
@@ -72,9 +76,11 @@ impl Analyzer<'_> {
             _ => {}
         }
 
+        // Analyse the arguments and the other subexpressions.
         call.children(self);
 
-        // These functions need the row type of their first argument, which a subselect lacks.
+        // `json_populate_record(t, …)` and its relatives need the row type of `t`. That type is
+        // lost if masking has replaced `t` with a subquery, so a cast restores it.
         if is_populate_record_function(name) {
             self.resolver.cast_to_row_type(call.args.first_mut());
         }
@@ -117,12 +123,15 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Treats `name` in `x.name` or `(x).name` as the call `name(x)`. Returns whether such a
-    /// function exists.
+    /// Records the function call that `x.name` or `(x).name` may be. PostgreSQL reads that syntax
+    /// as `name(x)` if `x` has no such column, so it must get the same checks as an ordinary call.
+    ///
+    /// Returns true if the catalog has a visible function called `name`.
     pub(crate) fn record_dot_notation_call(&mut self, name: &str) -> bool {
         let Self { resolver, script, collector, code, rewriter, clause, .. } = self;
         // A type name in this position is a cast.
         code.record_possible_cast(name, resolver);
+        // The empty argument list stands for a setting name that is not known.
         if name == "current_setting" {
             collector.analyze_current_setting_call(&mut [], resolver, rewriter, clause);
         }
@@ -132,7 +141,8 @@ impl Analyzer<'_> {
             catalog.functions_named(name).any(|function| is_system_schema(&function.schema));
         let exists = is_builtin || !resolver.candidate_user_functions("", name, script).is_empty();
         if !exists {
-            // If the snapshot omits the built-in functions, the name may still be one of them.
+            // The catalog snapshot may omit the built-in functions. The name could then still be
+            // one of them, so the effects that follow from the name alone are recorded.
             if !resolver.catalog_has_builtins() {
                 collector.record_effects_by_function_name(name, resolver, clause);
             }
@@ -141,7 +151,9 @@ impl Analyzer<'_> {
 
         self.record_call(&[name.to_owned()], None);
 
-        // The argument is not known here, so it is assumed to differ from row to row.
+        // Two checks depend on the argument: whether the call takes an advisory lock for each row,
+        // and whether it shows row data to other sessions. The argument is not known here, so it is
+        // assumed to differ from row to row.
         let Self { resolver, collector, clause, .. } = self;
         collector.check_advisory_lock(name, resolver, clause);
         let persists_data = builtin_functions::exposes_args_to_other_sessions(name);
@@ -230,7 +242,12 @@ impl NameResolver<'_> {
 }
 
 impl FactCollector {
-    /// Analyses `set_config(name, value, local)` like SET.
+    /// Records the effects of `set_config(name, value, local)`, which changes a setting as SET
+    /// does.
+    ///
+    /// The effects depend on the setting's name. That is known if it is a constant, or a parameter
+    /// whose value the client has bound. Otherwise, unless the value is still to be bound, the
+    /// statement is marked opaque, meaning that its effects are unknown.
     fn analyze_set_config(
         &mut self,
         args: &[pg_query::Node],
@@ -243,10 +260,12 @@ impl FactCollector {
             args.iter().any(|arg| matches!(arg.node, Some(NodeEnum::NamedArgExpr(_))));
         let name_arg = if has_named_args { None } else { args.first() };
 
+        // If the name is a parameter such as `$1`, look up its bound value.
         let parameter_index =
             name_arg.and_then(|arg| Self::bind_parameter_index(arg, resolver, clause));
         let bound_name = match (parameter_index, &resolver.names.hints.parameters) {
-            // The statement is only prepared, and will be decided again with its values.
+            // The statement is only being prepared, and is analysed again once its values are
+            // bound. Until then, a placeholder stands for the setting.
             (Some(_), ParameterValues::Unbound) => {
                 self.facts.settings.insert(UNBOUND_SETTING.to_owned());
                 self.add_kind(StatementKind::Set, clause);
@@ -303,7 +322,9 @@ impl FactCollector {
         }
     }
 
-    /// Records the effects that a call of the function `name` has because of its arguments.
+    /// Records three effects that a call of the function `name` can have, depending on its `args`:
+    /// it may name a sequence ambiguously, take many advisory locks, or pass row data to a place
+    /// that outlives the statement.
     fn record_effects_of_arguments(
         &mut self,
         name: &str,
@@ -311,7 +332,8 @@ impl FactCollector {
         resolver: &mut NameResolver<'_>,
         clause: &ClauseContext,
     ) {
-        // A temporary relation can take over a sequence name that a body leaves unqualified.
+        // `nextval('s')` in a function body resolves `s` at run time, so a temporary relation of
+        // that name would take its place. Such a name is reported as unreliable (stale).
         if clause.in_body
             && matches!(name, "nextval" | "currval")
             && let Some(argument) = args.first().and_then(parse::string_constant)
@@ -323,7 +345,8 @@ impl FactCollector {
             }
         }
 
-        // Constant arguments take one advisory lock, however many rows there are.
+        // An advisory lock function can take one lock for each row, unless its arguments are
+        // constant. `check_advisory_lock` ignores other functions.
         if !args.iter().all(is_const_or_param) {
             self.check_advisory_lock(name, resolver, clause);
         }

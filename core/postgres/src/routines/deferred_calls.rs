@@ -11,9 +11,11 @@ use crate::names::search_path::NameContext;
 use crate::routines::plpgsql;
 use crate::syntax_tree::parse;
 
-/// Returns true if, under the current names and definitions, the user-defined functions in `facts`
-/// only compute and read unmasked data. The set of functions was fixed when the statement was
-/// planned.
+/// Returns true if the user-defined functions that an open portal or cursor calls still only
+/// compute and read unmasked data. `facts` is the analysis of its statement.
+///
+/// A function body resolves its names only when rows are fetched. The search path or the
+/// definitions may have changed by then, so the bodies are analysed again.
 #[must_use]
 pub fn are_functions_still_safe(
     facts: &StatementFacts,
@@ -21,7 +23,8 @@ pub fn are_functions_still_safe(
     names: &NameContext,
     masks: &ColumnMasks,
 ) -> bool {
-    // Built-in functions do not change, and policy has already decided on the opaque ones.
+    // Built-in functions do not change. Opaque functions, whose effects were already unknown, have
+    // been decided on by policy. Neither kind is checked again.
     let opaque_names: Vec<&str> = facts.opaque.iter().map(OpaqueReason::detail).collect();
     let mut called: BTreeSet<&String> = BTreeSet::new();
     for name in &facts.functions {
@@ -35,7 +38,8 @@ pub fn are_functions_still_safe(
         let Analyzer { code, resolver, script, .. } = &mut walk;
         let is_safe = code.are_all_functions_safe(&called, names, masks, resolver, script);
         if resolver.too_deep {
-            // The check is then repeated on a large stack.
+            // A body does not fit on this stack. `Ok(None)` makes `with_enough_stack` run this
+            // closure again on a large one.
             return Ok(None);
         }
         Ok(Some(is_safe))
@@ -53,8 +57,10 @@ fn trigger_may_use_whole_row(trigger_body: &str) -> bool {
 }
 
 impl CodeTracker {
-    /// Returns true if every function in `called` exists, and only computes and reads unmasked
-    /// data. The functions are given as `schema.name`, and all overloads are checked.
+    /// Returns true if every function in `called` exists, has no side effects, and reads no masked
+    /// column. A stored body cannot be rewritten to apply masks, so it would see the real values.
+    ///
+    /// The functions are given as `schema.name`, and all overloads are checked.
     fn are_all_functions_safe(
         &mut self,
         called: &BTreeSet<&String>,
@@ -71,6 +77,8 @@ impl CodeTracker {
                 continue;
             }
 
+            // Find the facts of the body, which list what it reads. A PL/pgSQL trigger function is
+            // analysed differently, because it also has the variables NEW and OLD.
             let facts = if function.language == "plpgsql"
                 && let Some(body) = catalog.function_body(function.oid)
                 && body.trigger
@@ -85,7 +93,7 @@ impl CodeTracker {
                 self.function_facts_if_read_only(function.oid, resolver, script)
             };
 
-            // A function has no facts if it may do more than compute and read.
+            // Both analyses return `None` if the function may do more than compute and read.
             let Some(facts) = facts else { return false };
             if mask::reads_masked_column(catalog, masks, &facts) {
                 return false;

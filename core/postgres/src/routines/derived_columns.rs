@@ -102,7 +102,10 @@ fn add_matview_sources(catalog: &Catalog, view: &Relation, found: &mut BTreeSet<
     }
 }
 
-/// Adds the columns that a trigger fills to `derived`, each with the columns it may derive from.
+/// Adds to `derived` the columns that the trigger `hook` fills, each paired with the columns that
+/// its value may come from. A column that is filled from sensitive data is sensitive too.
+///
+/// The function body is not parsed. A column counts as a source if its name occurs as a word.
 fn add_trigger_sources(
     catalog: &Catalog,
     hook: &RelationHook,
@@ -125,8 +128,8 @@ fn add_trigger_sources(
     let Some(text) = body.body.as_deref() else { return };
     let tokens = tokenize(text);
 
-    // A value derives from the columns that it names. If it uses a variable, it may derive from any
-    // column that the body names.
+    // `sources_of` maps the tokens of an assigned value to the columns that they name. Variables
+    // are not followed, so a value that uses one may come from any column that the body names.
     let variables = declare_section_words(&tokens);
     let columns_in_body = mentioned_columns(catalog, relation, &tokens, &tokens);
     let sources_of = |value: &[String]| {

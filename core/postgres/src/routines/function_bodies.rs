@@ -143,15 +143,20 @@ impl FunctionBodyCache {
 }
 
 impl CodeTracker {
-    /// Returns the reads and calls of a function, or `None` if it may do anything else.
+    /// Returns the facts of the function `oid`, meaning the relations that it reads and the
+    /// functions that it calls. Returns `None` if it may do anything else, or if that cannot be
+    /// determined.
+    ///
+    /// Results are cached. `script` describes what earlier statements of the same query string did.
     pub(crate) fn function_facts_if_read_only(
         &mut self,
         oid: u32,
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
-        // The names in a body are resolved when it runs, so DDL can change their meaning. A
-        // compiled function has no names, and is affected only by DDL on code.
+        // A body resolves its names when it runs, so earlier DDL can change their meaning. A
+        // compiled function has no names, so it is affected only if that DDL changed functions,
+        // operators or casts.
         if script.has_ddl && (script.code_changed || !resolver.is_compiled(oid)) {
             return None;
         }
@@ -160,8 +165,8 @@ impl CodeTracker {
             return cached.clone();
         }
         if self.bodies.in_progress.contains(&oid) {
-            // A recursive call adds nothing to its cycle. Overloads of one name often call each
-            // other.
+            // This is a recursive call. The analysis that is in progress will find the function's
+            // facts, so empty facts are enough here.
             self.bodies.recursive.insert(oid);
             return Some(Rc::default());
         }
@@ -175,6 +180,8 @@ impl CodeTracker {
         }
         let cost = usize::from(has_body);
 
+        // Callees that call back into this function get incomplete (provisional) cache entries.
+        // `cache_facts` completes those from this index on, once the whole cycle is analysed.
         let cycle_start = self.bodies.provisional.len();
         let facts = self.analyze_callee(oid, cost, resolver, script);
         self.bodies.cache_facts(oid, facts.as_ref(), cycle_start);
@@ -205,8 +212,11 @@ impl CodeTracker {
         facts
     }
 
-    /// Analyses a function according to its language, without the cache. Returns its reads and
-    /// calls, or `None` if it may do anything else.
+    /// Returns the facts of the function `oid`, meaning the relations that it reads and the
+    /// functions that it calls. Returns `None` if it may do anything else, or cannot be analysed.
+    ///
+    /// Empty facts (`Rc::default()`) describe a harmless function with nothing to report. This
+    /// function does not use the cache.
     fn analyze_function(
         &mut self,
         oid: u32,
@@ -223,21 +233,26 @@ impl CodeTracker {
         if is_builtin {
             return builtin_functions::only_computes_or_reads(function).then(Rc::default);
         }
-        let body = catalog.function_body(oid)?;
-        let source = body.body.as_deref();
+        let definition = catalog.function_body(oid)?;
+        let source = definition.body.as_deref();
 
         // Any call may evaluate the defaults of the arguments.
         let mut default_facts = None;
-        if let Some(defaults) = &body.defaults {
+        if let Some(defaults) = &definition.defaults {
             let sql = format!("SELECT {defaults}");
-            let facts = self.analyze_sql_body(function, body, &sql, RESOLVED, resolver, script)?;
-            default_facts = Some(facts);
+            default_facts = Some(
+                self.analyze_sql_body(function, definition, &sql, RESOLVED, resolver, script)?,
+            );
         }
 
-        let is_aggregate = !body.support.is_empty();
-        let facts = match function.language.as_str() {
-            _ if is_aggregate => self.combined_function_facts(&body.support, resolver, script)?,
-            // The source of such a function is the name of the built-in code that it runs.
+        let is_aggregate = !definition.support.is_empty();
+        let body_facts = match function.language.as_str() {
+            // An aggregate has no code of its own, and only runs its support functions.
+            _ if is_aggregate => {
+                self.combined_function_facts(&definition.support, resolver, script)?
+            }
+            // The source of an internal function is the name of the built-in code that it runs.
+            // Every built-in function of that name must be harmless.
             "internal" => {
                 let namesakes = catalog.functions_named(source?);
                 let mut builtins = namesakes.filter(|namesake| namesake.oid < FIRST_USER_OID);
@@ -246,29 +261,33 @@ impl CodeTracker {
                 }
                 Rc::default()
             }
-            "c" if compiled_functions::is_pure_computation(function, body) => Rc::default(),
-            // A body that is stored parsed is valid syntax only inside CREATE FUNCTION.
-            "sql" if body.parsed => {
+            "c" if compiled_functions::is_pure_computation(function, definition) => Rc::default(),
+            // An SQL-standard body (BEGIN ATOMIC or RETURN) is stored parsed. Its text is valid
+            // only inside CREATE FUNCTION, so it is wrapped in one.
+            "sql" if definition.parsed => {
                 let sql = format!("CREATE FUNCTION f() RETURNS int LANGUAGE sql {}", source?);
-                self.analyze_sql_body(function, body, &sql, RESOLVED, resolver, script)?
+                self.analyze_sql_body(function, definition, &sql, RESOLVED, resolver, script)?
             }
             "sql" => {
-                self.analyze_sql_body(function, body, source?, UNRESOLVED, resolver, script)?
+                self.analyze_sql_body(function, definition, source?, UNRESOLVED, resolver, script)?
             }
-            // A trigger's function is called by triggers alone.
-            "plpgsql" if !body.trigger => {
-                let names = self.function_name_context(function, body, UNRESOLVED, resolver)?;
+            // Trigger functions cannot be called directly, and are analysed elsewhere.
+            "plpgsql" if !definition.trigger => {
+                let names =
+                    self.function_name_context(function, definition, UNRESOLVED, resolver)?;
                 // The function's name can qualify its arguments.
                 let entries = [RangeEntry::derived(&function.name)];
-                let arguments = Some(body.arguments.as_slice());
+                let arguments = Some(definition.arguments.as_slice());
                 self.plpgsql_body_facts(source?, arguments, &entries, &names, resolver, script)?
             }
             _ => return None,
         };
 
         match default_facts {
-            Some(default_facts) => Some(Rc::new(merge_reads_and_calls(&facts, &default_facts))),
-            None => Some(facts),
+            Some(default_facts) => {
+                Some(Rc::new(merge_reads_and_calls(&body_facts, &default_facts)))
+            }
+            None => Some(body_facts),
         }
     }
 
@@ -320,42 +339,49 @@ impl CodeTracker {
         self.with_body_analyzer(&names, resolved, analyze_queries, resolver, script)
     }
 
-    /// Runs `work` with a separate analyser for a function body. `work` returns true if the body
-    /// consists only of queries. Returns the body's facts if it does nothing but read.
+    /// Analyses a function body with a fresh analyser, so that its findings stay apart from those
+    /// of the calling statement. Returns the body's facts (what it reads and calls), or `None` if
+    /// it may do more than read.
     ///
-    /// `resolved` is true if the body's names were resolved when the function was created.
+    /// `analyze_body` feeds the body to the analyser, and returns true if it consists only of
+    /// queries. `names` holds the body's search path. `resolved` is true if the body's names were
+    /// bound when the function was created.
     pub(crate) fn with_body_analyzer(
         &mut self,
         names: &NameContext,
         resolved: bool,
-        work: impl FnOnce(&mut Analyzer<'_>) -> bool,
+        analyze_body: impl FnOnce(&mut Analyzer<'_>) -> bool,
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
         let mut analyzer = Analyzer::new(resolver.catalog, names, None);
         analyzer.script.names_changed = script.names_changed && !resolved;
         analyzer.clause.in_body = true;
-        // A body cannot be rewritten, so each name counts with all its possible meanings.
+        // A body cannot be rewritten to pin down an ambiguous name, so each name counts as a read
+        // of everything that it could mean.
         analyzer.resolver.reads_all_scopes = true;
 
-        // Callees resolve names with this body's search path. A body that was resolved at creation
-        // has no path of its own, unless the function sets one.
+        // The cached facts of callees are valid for one search path only. If this body has a path
+        // of its own, `switch_names` sets the caller's cache aside. A body that was bound at
+        // creation has none, unless the function sets one.
         let has_own_path = !resolved || !names.search_path.is_empty();
-        let caller_results = if has_own_path { self.bodies.switch_names(names) } else { None };
+        let caller_cache = if has_own_path { self.bodies.switch_names(names) } else { None };
         let allowed_callees = self.bodies.allowed.clone();
 
         // The new analyser borrows the cache of function bodies while it runs.
         std::mem::swap(&mut analyzer.code.bodies, &mut self.bodies);
-        let has_only_queries = work(&mut analyzer);
+        let has_only_queries = analyze_body(&mut analyzer);
         analyzer.record_implicit_code();
         std::mem::swap(&mut analyzer.code.bodies, &mut self.bodies);
 
-        if let Some(results) = caller_results {
+        // Return to the caller's cache, and pass on a request for a larger stack.
+        if let Some(results) = caller_cache {
             self.bodies.restore_results(results);
         }
         resolver.too_deep |= analyzer.resolver.too_deep;
 
-        // The calls that this function is trusted to make do not count as opaque.
+        // A call of an untrusted function normally makes the facts opaque (incomplete). The callees
+        // that this function is allowed to call are exempt.
         let mut facts = analyzer.collector.into_facts();
         facts.opaque.retain(|reason| match reason {
             OpaqueReason::UntrustedFunction(name) => !allowed_callees.contains(name),
@@ -416,8 +442,11 @@ impl CodeTracker {
         Some(names)
     }
 
-    /// Adds `body_facts`, the reads and calls of the harmless function `oid`, to the statement's
-    /// facts.
+    /// Makes a statement answer for what a function that it calls does. `body_facts` lists the
+    /// reads and calls of the read-only function `oid`, which are added to the statement's own.
+    ///
+    /// A stored body cannot be rewritten to apply masks, so it sees real values. A function that
+    /// reads masked columns therefore needs special handling.
     pub(crate) fn include_body_facts(
         &mut self,
         oid: u32,
@@ -428,26 +457,29 @@ impl CodeTracker {
     ) {
         let catalog = resolver.catalog;
         let function = catalog.function_by_oid(oid);
-        let name = function.map(|function| format!("{}.{}", function.schema, function.name));
+        let qualified_name =
+            function.map(|function| format!("{}.{}", function.schema, function.name));
 
         let is_plpgsql = function.is_some_and(|function| function.language == "plpgsql");
         let is_callable = catalog.function_body(oid).is_some_and(|body| !body.trigger);
         if is_plpgsql && is_callable {
-            // Policy may permit such a function by name, whatever it reads.
+            // Policy may permit a PL/pgSQL function by name, whatever it reads. So its reads are
+            // kept in `code_reads` to be judged later, and nothing is refused here.
             if !body_facts.reads.is_empty() {
-                self.code_reads.push((name.clone().unwrap_or_default(), body_facts.clone()));
+                self.code_reads
+                    .push((qualified_name.clone().unwrap_or_default(), body_facts.clone()));
             }
         } else if let Some(masks) = rewriter.masks
             && mask::reads_masked_column(catalog, masks, body_facts)
         {
-            // A body cannot be rewritten, so the statement is refused.
-            let reader = name.as_deref().unwrap_or("a function");
+            // Any other function that reads a masked column gets the statement refused.
+            let reader = qualified_name.as_deref().unwrap_or("a function");
             rewriter.refuse_rewrite(format!("{reader} reads masked columns"));
         }
 
         let is_user_defined = oid >= FIRST_USER_OID;
         if is_user_defined {
-            collector.facts.functions.extend(name);
+            collector.facts.functions.extend(qualified_name);
         }
         collector.facts.functions.extend(body_facts.functions.iter().cloned());
         collector.include_reads(body_facts);

@@ -112,15 +112,18 @@ impl Analyzer<'_> {
         collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
     }
 
-    /// Records the implicit code of everything that the query string uses. Called once, after the
-    /// last statement.
+    /// Records the implicit code of a query string: the functions that PostgreSQL runs although the
+    /// SQL does not call them, such as triggers, defaults, row security policies and casts.
+    ///
+    /// This is called once, after the last statement, when all reads and writes are known.
     pub(crate) fn record_implicit_code(&mut self) {
         let catalog = self.resolver.catalog;
         if !catalog.is_implicit_code_loaded() {
             return;
         }
 
-        // Record the code that is attached to the relations which are read or written.
+        // A hook is a piece of such code that is attached to a relation. Record the hooks of the
+        // relations that are read or written.
         if !catalog.implicit_code().hooks.is_empty() {
             let kinds = &self.collector.facts.kinds;
             let is_maintenance = kinds.contains(&Kind::Maintenance);
@@ -187,8 +190,9 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Records the defaults, checks, policies and triggers that run when the query string writes
-    /// `columns` of `relation`.
+    /// Records the hooks of `relation` that run when the query string writes its `columns`. A hook
+    /// is code that PostgreSQL runs implicitly: a default, check, row security policy, trigger or
+    /// rule.
     fn record_code_run_on_write(&mut self, relation: &Relation, columns: &BTreeSet<String>) {
         let catalog = self.resolver.catalog;
         let kinds = &self.collector.facts.kinds;
@@ -203,7 +207,8 @@ impl Analyzer<'_> {
         for hook in catalog.relation_hooks(relation.oid) {
             let runs = match hook.event {
                 HookEvent::Default => {
-                    // A default runs on request, or if an inserted row has no value for its column.
+                    // A default runs if the SQL asks for defaults (`implicit_uses.defaults`), or if
+                    // an inserted row has no value for its column.
                     let column =
                         relation.columns.iter().find(|column| column.number == hook.column);
                     let has_value = column.is_some_and(|column| columns.contains(&column.name));
@@ -212,6 +217,7 @@ impl Analyzer<'_> {
                 HookEvent::Generated | HookEvent::Write => stores_rows || rebuilds,
                 HookEvent::Policy => changes_rows && self.resolver.row_security_applies(relation),
                 HookEvent::Trigger | HookEvent::Rule => changes_rows,
+                // These hooks run on reads or on DDL, and are recorded there.
                 HookEvent::Virtual | HookEvent::Forced | HookEvent::Definition => false,
             };
             if runs {
@@ -302,12 +308,16 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Records the casts and domain checks that can run, given the types that the query string
-    /// uses.
+    /// Records calls of the cast functions and domain checks that the query string may run.
+    ///
+    /// PostgreSQL applies these implicitly, and this analysis does not infer the types of
+    /// expressions. So one counts as called if its types are named in the SQL, or occur in the
+    /// columns of the relations that it uses.
     pub(super) fn record_casts_and_domain_checks(&mut self) {
         let Self { resolver, script, collector, code, .. } = self;
 
-        // Complete the set of named types. Those of a new table count only if something is written.
+        // Complete the set of types that the SQL names. The column types of a new table count only
+        // if rows are written, because only then are values converted to them.
         let write_kinds = [Kind::Insert, Kind::Update, Kind::Merge, Kind::CopyIn, Kind::Unknown];
         let is_write = write_kinds.iter().any(|kind| collector.facts.kinds.contains(kind));
         if is_write {
@@ -315,12 +325,14 @@ impl Analyzer<'_> {
         }
         code.add_domain_base_types(resolver);
 
+        // Casts and checks that only compute need no record.
         let (casts, domains) = code.casts_and_domains_with_effects(resolver, script);
         if casts.is_empty() && domains.is_empty() {
             return;
         }
 
-        // A new relation may have columns of any type that was read.
+        // DDL combined with a write may fill a new relation, whose columns can have any type that
+        // was read.
         let may_fill_new_relation = is_write && script.has_ddl;
         let column_types = UsedColumnTypes::find(code, collector, resolver);
 

@@ -166,8 +166,10 @@ fn decode_unicode_literal(written: &str) -> Option<String> {
     }
 }
 
-/// Returns the identifiers of `text` that may be relations, or `None` if it cannot be scanned.
-/// `string_depth` limits how many levels of nested string constants are scanned as SQL.
+/// Returns the identifiers in a function body `text` that may name relations, or `None` if it
+/// cannot be scanned. The body is not parsed, so a word is judged by the tokens around it.
+///
+/// String constants can hold dynamic SQL, so they are scanned too, up to `string_depth` levels.
 fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<String>> {
     let mut tokens = pg_query::scan_tokens(text).ok()?;
     tokens.retain(|token| !matches!(token.token(), Token::SqlComment | Token::CComment));
@@ -175,12 +177,13 @@ fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<S
         tokens.iter().map(|token| scanned_word(text, token)).collect::<Option<_>>()?;
 
     let mut names = BTreeSet::new();
+    // `position.expects_name` is true where a relation's name can stand, as after FROM.
     let mut position = ListPosition::default();
     for (index, (token, word)) in tokens.iter().zip(&words).enumerate() {
         let before = words.get(..index).unwrap_or_default();
         let after = words.get(index + 1..).unwrap_or_default();
-        // A relation can lend its types, as in `orders%ROWTYPE` and `orders.id%TYPE`.
-        let lends_type = matches!(after, ["%", ..] | [".", _, "%", ..]);
+        // `orders%ROWTYPE` and `orders.id%TYPE` refer to the relation `orders`.
+        let is_in_type_reference = matches!(after, ["%", ..] | [".", _, "%", ..]);
 
         match token.token() {
             // UESCAPE chooses another escape character, which is not decoded here.
@@ -196,7 +199,7 @@ fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<S
                 let value = decode_unicode_literal(word)?;
                 add_names_in_string(&value, string_depth, &mut names);
             }
-            _ if position.expects_name || lends_type => {
+            _ if position.expects_name || is_in_type_reference => {
                 names.insert(normalize_identifier(word));
             }
             // A relation is also a type, as in `r orders;` and `x::orders`.
@@ -237,26 +240,31 @@ struct ListPosition {
 }
 
 impl ListPosition {
-    /// Moves past `word`, and decides whether the word after it can be a relation's name.
-    /// `previous` and `word` are in lower case.
+    /// Updates the state of a scan for relation names in SQL, after the token `word`. `previous`
+    /// and `word` are in lower case.
+    ///
+    /// `expects_name` says whether the next token can be a relation's name. `in_list` says whether
+    /// the scan is in a list of relations, such as a FROM clause, where a comma is followed by
+    /// another name. `outer` saves `in_list` for each open parenthesis.
     fn advance(&mut self, previous: &str, word: &str, next: Option<&&str>) {
-        let expected_name = std::mem::take(&mut self.expects_name);
-        let is_schema = expected_name && next == Some(&".");
-        // After a dot or AS, a keyword is a name, unless it starts a query.
+        let word_is_at_name_position = std::mem::take(&mut self.expects_name);
+        let is_schema = word_is_at_name_position && next == Some(&".");
+        // After a dot or AS, even a keyword is just a column name or an alias, unless it starts a
+        // query. It must not start or end a list.
         let is_plain_name =
             matches!(previous, "." | "as") && !matches!(word, "(" | "select" | "table");
 
         match word {
             // The name is still to come in `ONLY schema.name`.
-            "." | "only" => self.expects_name = expected_name,
+            "." | "only" => self.expects_name = word_is_at_name_position,
             _ if is_schema => self.expects_name = true,
             _ if is_plain_name => {}
 
             // Parentheses hold a list of relations only if they stand in the place of a name.
             "(" => {
                 self.outer.push(self.in_list);
-                self.in_list = expected_name;
-                self.expects_name = expected_name;
+                self.in_list = word_is_at_name_position;
+                self.expects_name = word_is_at_name_position;
             }
             ")" => self.in_list = self.outer.pop().unwrap_or_default(),
             "," => self.expects_name = self.in_list,

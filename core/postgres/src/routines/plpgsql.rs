@@ -73,8 +73,10 @@ pub(crate) struct PlpgsqlBody {
     pub(crate) variables: BTreeSet<String>,
 }
 
-/// Parses a body, or returns `None` if it is not supported. `arguments` holds the argument names,
-/// or is `None` for a trigger function.
+/// Extracts the SQL fragments and variable names from the PL/pgSQL body `text`. Returns `None` if
+/// the body cannot be parsed, or could have effects that its fragments do not show.
+///
+/// `arguments` holds the function's argument names, or is `None` for a trigger function.
 pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlBody> {
     // The parser recurses for each nested expression and block, so both are limited.
     limits::check_and_estimate_depth(text).ok()?;
@@ -89,6 +91,7 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
     if is_trigger && declares_alias(text) {
         return None;
     }
+    // The parser's output omits some initial values of variables, so they are read from the text.
     let initializers = variable_initializers(text)?;
 
     // The parser needs a whole CREATE FUNCTION, with a dollar quote that the body does not contain.
@@ -100,6 +103,7 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
         let create = format!("CREATE FUNCTION {signature} LANGUAGE plpgsql AS {tag}{text}{tag}");
         let Ok(parsed) = pg_query::parse_plpgsql(&create) else { continue };
         let Some(mut body) = body_from_json(&parsed) else { continue };
+        // A cursor that was opened elsewhere runs a query that is not among the fragments.
         if refcursors::uses_only_own_cursors(&parsed) {
             body.fragments.extend(initializers);
             return Some(body);
@@ -150,7 +154,11 @@ fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
     Some(initializers)
 }
 
-/// Returns each run of a PL/pgSQL body's `words` that may be the declaration of a variable.
+/// Returns each run of a PL/pgSQL body's tokens (`words`) that may be the declaration of a
+/// variable. The body is not parsed, so the result may include other text too.
+///
+/// In `DECLARE a int; b int; BEGIN …`, splitting at semicolons leaves the first declaration behind
+/// the keyword, and makes each later one a statement of its own.
 fn possible_declarations<'w, 't>(
     words: &'w [ScannedWord<'t>],
 ) -> Option<Vec<&'w [ScannedWord<'t>]>> {
@@ -163,11 +171,12 @@ fn possible_declarations<'w, 't>(
             is_in_declare_section = false;
         }
 
-        // A declaration is a whole statement of a DECLARE section, or follows that keyword.
+        // This is a later declaration of the current DECLARE section.
         if is_in_declare_section && !starts_with_keywords(statement, &["declare"]) {
             declarations.push(statement);
         }
-        // A column may be called DECLARE, so check what follows every occurrence.
+        // The first declaration follows the keyword. DECLARE may also be a column's name, and the
+        // two cannot be told apart here, so every occurrence counts.
         for (index, word) in statement.iter().enumerate() {
             if word.text.eq_ignore_ascii_case("declare") {
                 let after_declare = statement.get(index + 1..)?;

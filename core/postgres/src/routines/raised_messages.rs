@@ -85,15 +85,20 @@ impl CodeSearch<'_> {
         Ok(())
     }
 
-    /// Queues the objects that `context`, the call stack of a message, involves. Fails if a running
-    /// function cannot be identified.
+    /// Starts the search for whether a message, such as one from RAISE, can contain the real value
+    /// of a masked column. Queues in `self.pending` the functions and tables that `context`, the
+    /// message's call stack as the server reports it, involves.
+    ///
+    /// Returns `MayReachMaskedValue` if a running function cannot be identified, because unknown
+    /// code may have read anything.
     fn add_call_stack(&mut self, context: &str) -> SearchResult {
         // The innermost frame comes first, and must be a PL/pgSQL function.
         if !context.starts_with(FRAME_PREFIX) {
             return Err(MayReachMaskedValue);
         }
 
-        // A frame continues with `[schema.]name(arguments)`. Every function of that name counts.
+        // A frame has the form `PL/pgSQL function [schema.]name(arguments) …`. Overloads and
+        // schemas are not told apart, so every function of that name counts as running.
         let catalog = self.catalog;
         let mut running = BTreeSet::new();
         for frame in context.lines().filter_map(|line| line.strip_prefix(FRAME_PREFIX)) {
@@ -107,6 +112,7 @@ impl CodeSearch<'_> {
             running.extend(catalog.functions_named(&name).map(|function| function.oid));
         }
         self.pending.extend(running.iter().copied().map(ReachedObject::Function));
+        // A trigger or check receives rows of its table, but the stack does not name that table.
         self.add_tables_that_run(&running);
 
         // The server quotes the names of SQL functions, and of the tables that a foreign key's

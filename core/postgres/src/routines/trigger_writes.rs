@@ -69,7 +69,12 @@ pub(crate) fn writes_of_all_triggers(
         .into_relation_uses(catalog)
 }
 
-/// Marks a statement whose changes the server's row counts would miss before the commit (E11).
+/// Returns `facts` with `rows.is_unmeasurable` set if the statement may change rows that cannot be
+/// counted in time.
+///
+/// Writ enforces limits on changed rows by reading the server's row counts before the commit. Those
+/// miss a TRUNCATE, writes to foreign tables, and changes that are made at the commit or that
+/// commit themselves (E11).
 pub(crate) fn mark_if_unmeasurable(
     mut facts: StatementFacts,
     catalog: &Catalog,
@@ -81,8 +86,8 @@ pub(crate) fn mark_if_unmeasurable(
     // A DO block or a procedure can commit by itself.
     let may_commit = has_kind(K::Do) || has_kind(K::Call);
 
-    // Functions and triggers make changes of their own. Code that is too complex to analyse
-    // counts as unmeasurable.
+    // Functions and triggers can make such changes too. `effects_of` returns `None` for code that
+    // is too complex to analyse, which counts as unmeasurable.
     let mut calls = unverified_calls(&facts, catalog);
     if !catalog.implicit_code().triggers.is_empty() {
         calls.extend(triggers_fired_by(&facts, catalog));
@@ -250,8 +255,11 @@ fn has_own_search_path(catalog: &Catalog, function: u32) -> bool {
     settings.any(|it| it.to_ascii_lowercase().starts_with("search_path="))
 }
 
-/// Returns the effects of `calls` and of all the code that they run in turn. Returns `None` if a
-/// body does not fit on this stack.
+/// Returns the tables that the functions in `calls` may write, including through the functions and
+/// triggers that they run in turn. The result is flagged `is_unmeasurable` if the server's row
+/// counts, which are read before the commit, may miss a change.
+///
+/// Returns `None` if a body is nested too deeply to be parsed on this stack.
 fn collect_effects<'c>(
     mut calls: Vec<CodeCall<'c>>,
     catalog: &'c Catalog,
@@ -262,7 +270,8 @@ fn collect_effects<'c>(
     let mut body_count = 0;
 
     while let Some(call) = calls.pop() {
-        // Each call is examined once. The partitions of a table share its triggers.
+        // Each call is examined once. The partitions of a table share its triggers, so a partition
+        // is identified by its parent.
         let CodeCall { function, relation, arguments, is_deferrable } = call;
         let table_oid = relation.map(|table| *table.parents.first().unwrap_or(&table.oid));
         let is_new_call = seen_calls.insert((function.oid, table_oid, arguments, is_deferrable));
@@ -270,8 +279,8 @@ fn collect_effects<'c>(
             continue;
         }
 
-        // A body that is missing or exceeds a limit is skipped. If it can run as late as the
-        // commit, its unknown changes cannot be measured.
+        // A body that is missing or exceeds a limit is skipped. The row counts still include its
+        // changes, unless it is deferrable and so can run as late as the commit.
         body_count += 1;
         let body = catalog.function_body(function.oid).and_then(|body| body.body.as_deref());
         let depth = body.and_then(|text| limits::check_and_estimate_depth(text).ok());
@@ -286,13 +295,17 @@ fn collect_effects<'c>(
         if !parse::fits_on_stack(depth) {
             return None;
         }
+        // This also appends to `calls` the functions and triggers that the body runs.
         add_body_effects(call, text, catalog, names, &mut effects, &mut calls);
     }
     Some(effects)
 }
 
-/// Adds the effects of one call, whose function has the body `text`, to `effects`. Adds the
-/// functions and triggers that the body runs to `pending_calls`.
+/// Adds to `effects` the tables that one `call` writes, where `text` is its function's body. Queues
+/// the functions and triggers that the body runs in `pending_calls`.
+///
+/// Also sets `effects.is_unmeasurable` if the server's row counts, which are read before the
+/// commit, may miss one of the changes.
 fn add_body_effects<'c>(
     call: CodeCall<'c>,
     text: &str,
@@ -301,6 +314,7 @@ fn add_body_effects<'c>(
     effects: &mut TriggerEffects,
     pending_calls: &mut Vec<CodeCall<'c>>,
 ) {
+    // `facts` lists the body's writes and calls. It is `None` if the body cannot be analysed.
     let facts = analyze_body(call.function, text, catalog, names);
     effects.is_unmeasurable |= is_body_unmeasurable(call, text, facts.as_ref(), catalog, names);
 
@@ -310,7 +324,8 @@ fn add_body_effects<'c>(
         pending_calls.extend(callees.map(|function| CodeCall { function, ..call }));
     }
 
-    // Each write of the body can run further code.
+    // Without facts, the writes are guessed from the words of the body. Each write can run further
+    // code, such as the triggers of its table.
     let writes: Vec<(u32, BTreeSet<String>)> = match facts {
         Some(facts) => facts.writes.into_iter().map(|write| (write.oid, write.columns)).collect(),
         None => guess_writes_from_words(call, text, catalog),

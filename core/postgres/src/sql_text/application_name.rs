@@ -59,7 +59,11 @@ fn prepend_label(set: &mut pb::VariableSetStmt, label: &LabelText) -> Result<boo
     }
 }
 
-/// Returns `text` with `label` in front of each name that it sets, or `None` if nothing changes.
+/// Rewrites each `SET application_name` in `text` to put `label` in front of the new name. The
+/// label identifies the user on the server, so a client must not be able to remove it.
+///
+/// Returns the new SQL, or `None` if nothing changes. Fails if the name is set in any other way,
+/// such as by `set_config`.
 fn label_application_names(
     text: &str,
     catalog: &Catalog,
@@ -68,7 +72,8 @@ fn label_application_names(
 ) -> Result<Option<String>, OpaqueReason> {
     let mut tree = parse::parse(text)?;
 
-    // Each top-level SET of the name gets the label. All other statements are analysed.
+    // Each top-level SET of the name gets the label. All other statements are analysed, only to
+    // learn which settings they change.
     let mut analyzer = Analyzer::new(catalog, names, None);
     let mut is_changed = false;
     for raw_statement in &mut tree.stmts {

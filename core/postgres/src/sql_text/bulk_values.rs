@@ -48,8 +48,11 @@ enum BulkValueClass<'t> {
     Word(&'static str),
 }
 
-/// Returns `text` without the VALUES rows that have the same form as earlier ones. Returns `None`
-/// if there is nothing to remove, or if the rows are not plain.
+/// Shortens a large `INSERT … VALUES` for analysis, by dropping each row that has the same shape as
+/// an earlier one. Rows of one shape differ only in numbers and strings, so they would add nothing
+/// to the analysis.
+///
+/// Returns `None` if no row can be dropped, or if a row holds more than plain values.
 pub(crate) fn dedup_values_rows_by_shape(text: &str) -> Option<String> {
     // A short statement is analysed in full, and a very long one exceeds the limit.
     if !(FULL_ANALYSIS_BYTES_MAX..=TEXT_BYTES_MAX).contains(&text.len()) {
@@ -64,7 +67,8 @@ pub(crate) fn dedup_values_rows_by_shape(text: &str) -> Option<String> {
     let mut seen_shapes = HashSet::new();
 
     loop {
-        // The first rows are always kept, so that the INSERT does not look like a bounded write.
+        // An INSERT of only a few rows is treated as a small (bounded) write. The first rows are
+        // always kept, so that the shortened statement is not mistaken for one.
         let (row_end, shape) = scan_row(bytes, row_start)?;
         let is_new_shape = seen_shapes.insert(shape);
         if is_new_shape || kept_rows < RETAINED_ROWS_MIN {

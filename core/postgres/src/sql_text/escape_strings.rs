@@ -7,7 +7,10 @@
 use pg_query::protobuf::Token;
 
 /// Returns `text` with every plain string that has a backslash written as `E'…'`, or `None` if it
-/// has no such string. `text` is read with `standard_conforming_strings` on.
+/// has no such string.
+///
+/// A backslash in `'…'` means something else if the server has `standard_conforming_strings` off,
+/// whereas `E'…'` always reads the same. `text` is read with that setting on.
 #[must_use]
 pub fn convert_to_escape_strings(text: &str) -> Option<String> {
     if !text.contains('\\') {
@@ -28,7 +31,8 @@ pub fn convert_to_escape_strings(text: &str) -> Option<String> {
         let is_plain_string = token.token() == Token::Sconst && token_text.starts_with('\'');
         if is_plain_string && token_text.contains('\\') {
             out.push_str(text.get(copied_until..start)?);
-            // A string cannot have two prefixes, so `N` is spelled out as the type name `Nchar`.
+            // `N'…'` cannot take the prefix `E` as well. The `N` that was just copied is therefore
+            // completed to the equivalent type name, giving `Nchar E'…'`.
             if national_prefix_end == Some(start) {
                 out.push_str("char");
             }

@@ -29,8 +29,8 @@ pub enum NormalizeError {
     Scanner(String),
 }
 
-/// Returns the statements of `text` in order. Fails with the parser's message if `text` does not
-/// parse.
+/// Splits `text` into statements, and reduces each to its tokens, so that statements which differ
+/// only in white space and comments compare equal. Fails if `text` does not parse.
 pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, NormalizeError> {
     if text.trim().is_empty() {
         // The scanner's bindings do not expect a text without tokens.
@@ -45,6 +45,8 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Norm
     let mut tokens = all_tokens.iter().peekable();
     let mut statements = Vec::with_capacity(ranges.len());
     for range in ranges {
+        // `words` gets the statement's tokens, each followed by a NUL. The two offsets span its
+        // first to its last token, whereas the parser's `range` includes surrounding comments.
         let mut words = String::new();
         let mut words_start = None;
         let mut words_end = range.start;

@@ -42,12 +42,15 @@ struct OperandFinder<'a> {
 }
 
 impl OperandFinder<'_> {
-    /// Collects the literal operands in the conditions and assigned values of one statement.
+    /// Collects the literals that one statement compares with a column or assigns to one. The
+    /// analysis does not depend on their values, so statements that differ only in them can share
+    /// one cached decision.
     fn visit_statement(&mut self, statement: Option<&Node>) {
         let Some(statement) = statement else { return };
         match &statement.node {
-            // In `FROM pg_settings WHERE name = '…'`, the literal tells which setting
-            // `set_config(name, …)` changes. It is therefore not collected.
+            // In `SELECT set_config(name, …) FROM pg_settings WHERE name = '…'`, the literal
+            // decides which setting changes. Its value matters, so nothing is collected from such a
+            // query.
             Some(NodeEnum::SelectStmt(select)) if select.from_clause.iter().any(is_pg_settings) => {
             }
             Some(NodeEnum::SelectStmt(select)) => {

@@ -22,8 +22,11 @@ pub fn redact_literals(text: &str) -> Option<String> {
     redact_at_depth(text, 0)
 }
 
-/// Returns `text` without its literals, or `None` if it cannot be tokenised. `depth` is the number
-/// of code strings that enclose `text`.
+/// Returns `text` with a placeholder for each literal and with its comments emptied, so that the
+/// audit log holds no personal data. Returns `None` if it cannot be tokenised.
+///
+/// The body of a DO block or function is a string that holds code, and is redacted recursively.
+/// `depth` is the number of such strings that enclose `text`.
 fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
     if text.bytes().all(is_space) {
         // The scanner's bindings do not expect a text without tokens.
@@ -35,6 +38,7 @@ fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
     let tokens = pg_query::scan_tokens(text).ok()?;
     let can_redact_code = depth < CODE_DEPTH_MAX && are_languages_supported(text, &tokens);
 
+    // `context` remembers the preceding tokens, which tell what a literal is used for.
     let mut context = TokenContext::default();
     let mut out = String::with_capacity(text.len());
     let mut copied_until = 0;
@@ -49,7 +53,7 @@ fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
         match kind {
             Token::SqlComment => out.push_str("-- …"),
             Token::CComment => out.push_str("/* … */"),
-            // Row limits and column positions are kept.
+            // The integers in `LIMIT 10` and `ORDER BY 2` are not data, so they are kept.
             Token::Iconst if context.expects_row_count_or_ordinal() => out.push_str(token_text),
             // Code in dollar quotes is redacted recursively, or else replaced as a whole.
             Token::Sconst if is_code && can_redact_code => {

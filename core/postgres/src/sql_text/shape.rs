@@ -83,8 +83,11 @@ impl StatementShape {
     }
 }
 
-/// Returns the length of the first token, and its class if it is a literal. Returns `None` if the
-/// token is not plain.
+/// Returns the length of the first token of `text`, and its class (string or kind of number) if it
+/// is a literal.
+///
+/// This fast scanner handles only simple SQL. It returns `None` for anything that it might read
+/// differently from PostgreSQL, such as a comment, a dollar quote or a prefixed string.
 #[inline]
 fn scan_token(text: &[u8]) -> Option<(usize, Option<LiteralClass>)> {
     match text {
@@ -204,13 +207,19 @@ impl MarkedStatement {
 }
 
 impl ShapeTemplate {
-    /// Makes the template of `text`, whose rewrite is `rewritten`. Returns `None` if none of its
-    /// literals may vary.
+    /// Builds a template that lets statements which differ from `text` only in some literals reuse
+    /// its policy decision and its rewritten SQL. `rewritten` is `None` if `text` is forwarded
+    /// unchanged. Returns `None` if no such template is safe.
     ///
     /// A literal may vary if it is compared with a column. With `assignments`, an integer that is
-    /// assigned to a column may vary too. `probe` gets the statement with other literals. It must
-    /// decide that statement afresh, and return its rewrite if the decision is otherwise the same,
-    /// or `None` if it is not.
+    /// assigned to a column may vary too. Each such literal is replaced with a unique marker value,
+    /// and `probe` decides the marked statement afresh. It must return:
+    ///
+    /// - `None` if the decision differs from that of `text`,
+    ///
+    /// - `Some(None)` if it is the same, and the statement is forwarded unchanged,
+    ///
+    /// - `Some(Some(sql))` if it is the same, and the statement is rewritten to `sql`.
     pub fn new(
         text: &str,
         rewritten: Option<&str>,
@@ -218,7 +227,8 @@ impl ShapeTemplate {
         probe: impl FnOnce(&str) -> Option<Option<String>>,
     ) -> Option<Self> {
         let mut shape = StatementShape::default();
-        if !shape.scan(text.as_bytes()) {
+        let is_simple_sql = shape.scan(text.as_bytes());
+        if !is_simple_sql {
             return None;
         }
         let marked = MarkedStatement::mark_literals(text, &shape, assignments)?;

@@ -26,10 +26,13 @@ pub enum TransactionCommand {
     None,
 }
 
-/// Returns the statements of `text` in order, or `None` if it does not parse.
+/// Splits `text` into its statements, and notes how each affects the transaction. Returns `None` if
+/// it does not parse.
 #[must_use]
 pub fn split_query_string(text: &str) -> Option<Vec<QueryPart>> {
     let mut parts = Vec::new();
+    // Both offsets mark the end of the previous statement. Slicing needs bytes, but the `offset` of
+    // a part is counted in characters.
     let mut byte_offset = 0;
     let mut char_offset = 0;
 
@@ -38,6 +41,7 @@ pub fn split_query_string(text: &str) -> Option<Vec<QueryPart>> {
         let with_separator = text.get(byte_offset..statement.range.end)?;
         let part = with_separator.trim_start_matches([';', ' ', '\t', '\r', '\n']);
         let separator_length = with_separator.len() - part.len();
+        // The separator is ASCII, so its length in bytes is also its length in characters.
         let offset = char_offset + separator_length;
 
         // The words of a normalized statement are separated by NUL.

@@ -126,8 +126,9 @@ fn leading_value_tokens<'t>(rest: &'t [SqlToken], after: &[SqlToken]) -> Option<
     rest.get(..length + if cast_of(rest.get(length..)?).is_some_and(is_added) { 2 } else { 0 })
 }
 
-/// Returns true if `statement` is `template` with values or bind parameters in place of its
-/// parameters.
+/// Returns true if `statement` is an instance of the approved `template`. Both must have the same
+/// tokens, except that each `$n` of the template stands for one literal or bind parameter. A value
+/// therefore cannot change the statement's structure.
 #[must_use]
 pub fn matches_template(template: &str, statement: &str) -> bool {
     let Some(template) = tokenize(template) else { return false };
@@ -157,7 +158,7 @@ pub fn matches_template(template: &str, statement: &str) -> bool {
         };
         let words: Vec<&str> = value.iter().map(|token| token.word.as_str()).collect();
 
-        // Each use of a parameter must have the same value.
+        // If `$n` occurs several times, each occurrence must have the value of the first.
         let first_use = parameter_values.entry(parameter).or_insert_with(|| words.clone());
         if *first_use != words {
             return false;
@@ -170,27 +171,27 @@ pub fn matches_template(template: &str, statement: &str) -> bool {
     statement_tokens.is_empty()
 }
 
-/// Returns for each token whether it is in a list in which an integer means a column's position:
-/// the list of ORDER BY, GROUP BY or DISTINCT ON.
+/// Returns one flag for each token, which is true if the token is in the list of an ORDER BY, GROUP
+/// BY or DISTINCT ON. An integer there is a column's position, as in `ORDER BY 2`, and not a value.
 fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
-    let mut depth = 0_i32;
+    let mut paren_depth = 0_i32;
     let mut current_list: Option<OrdinalList> = None;
     let mut previous_word = "";
     let mut flags = Vec::new();
     for token in tokens {
         let word = token.word.as_str();
         match word {
-            "(" => depth += 1,
-            ")" => depth -= 1,
+            "(" => paren_depth += 1,
+            ")" => paren_depth -= 1,
             _ => {}
         }
 
-        if current_list.is_some_and(|list| list.ends_at(previous_word, word, depth)) {
+        if current_list.is_some_and(|list| list.ends_at(previous_word, word, paren_depth)) {
             current_list = None;
         }
         // A list inside another one counts as part of the outer list.
         if current_list.is_none() {
-            current_list = OrdinalList::starting_at(previous_word, word, depth);
+            current_list = OrdinalList::starting_at(previous_word, word, paren_depth);
         }
 
         previous_word = word;
@@ -304,8 +305,12 @@ pub fn template_key(statement: &str) -> Option<String> {
     (is_plain && words.iter().all(|word| word != ";")).then(|| words.join("\0"))
 }
 
-/// Returns the narrowest template for statements with the same [`template_key`], and a name for
-/// each parameter. A value that is the same in all of them stays a literal.
+/// Generalizes `statements`, which must differ only in their values (see [`template_key`]), into
+/// one template with a `$n` parameter wherever they differ. A value that is the same in all of them
+/// stays a literal.
+///
+/// Returns the template's SQL and a name for each parameter, or `None` if no valid template
+/// results.
 #[must_use]
 pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
     let mut token_lists = Vec::new();
@@ -316,15 +321,16 @@ pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
     // The template is the first statement, with a parameter in place of each token that varies.
     let first_statement = statements.first()?;
     let first_tokens = token_lists.first()?;
-    let mut names = Vec::new();
+    let mut parameter_names = Vec::new();
     let mut edits = Vec::new();
-    let mut column = "value";
+    let mut last_column = "value";
     for (index, token) in first_tokens.iter().enumerate() {
         // A parameter is named after the last column before it.
         if looks_like_column(token, first_tokens.get(index + 1)) {
-            column = &token.word;
+            last_column = &token.word;
         }
 
+        // A bind parameter can hold any value, so it varies even if all statements have it.
         let is_same_in_all = token_lists
             .iter()
             .all(|tokens| tokens.get(index).is_some_and(|other| other.word == token.word));
@@ -332,16 +338,17 @@ pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
             continue;
         }
 
-        let number = names.len() + 1;
-        let is_taken = names.iter().any(|name| name == column);
-        let name = if is_taken { format!("{column}_{number}") } else { column.to_owned() };
-        names.push(name);
+        let number = parameter_names.len() + 1;
+        let is_taken = parameter_names.iter().any(|name| name == last_column);
+        let name =
+            if is_taken { format!("{last_column}_{number}") } else { last_column.to_owned() };
+        parameter_names.push(name);
         edits.push((token.range.clone(), format!("${number}")));
     }
 
     let sql = apply_edits(first_statement, edits.into_iter())?;
-    check_template(&sql, names.len()).ok()?;
-    Some((sql, names))
+    check_template(&sql, parameter_names.len()).ok()?;
+    Some((sql, parameter_names))
 }
 
 /// Returns true if `token` is a plain identifier, or a keyword that `next` compares with a value.

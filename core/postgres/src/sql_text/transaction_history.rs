@@ -59,17 +59,23 @@ impl<'r> Replay<'r> {
         }
     }
 
-    /// Applies one statement of `query`, given as its `words`, to the session's transaction.
+    /// Replays one statement from the audit log, to work out which queries were later rolled back.
+    /// Each session's open transaction lists its queries. A rollback moves them to
+    /// `self.rolled_back`.
+    ///
+    /// `words` are the statement's lower-case tokens. It is part of `query`, which is identified by
+    /// its `position` in the log.
     fn replay_statement(&mut self, words: &[&str], position: usize, query: RecordedQuery<'r>) {
         if matches!(words, ["begin" | "start", ..]) {
             self.transactions.entry(query.session).or_default();
             return;
         }
 
-        // A statement outside an explicit transaction gets no remark.
+        // Only explicit transactions are tracked, so a statement outside one is ignored.
         let Some(transaction) = self.transactions.get_mut(query.session) else { return };
         let has_failed = !query.sqlstate.is_empty();
         match *words {
+            // A savepoint remembers how many queries came before it.
             ["savepoint", name] => {
                 transaction.savepoints.push((name.to_owned(), transaction.queries.len()));
             }
@@ -91,6 +97,7 @@ impl<'r> Replay<'r> {
                     self.transactions.remove(query.session);
                 }
             }
+            // A failed statement has nothing to roll back. Any other joins the transaction.
             _ if has_failed => {}
             _ => transaction.queries.push(position),
         }

@@ -26,14 +26,19 @@ impl Analyzer<'_> {
         self.record_write(found, columns, only);
     }
 
-    /// Analyses the RETURNING clause, if any, of a write to `target`.
-    fn analyze_returning(&mut self, clause: Option<&mut pb::ReturningClause>, target: &RangeEntry) {
-        let Some(clause) = clause else { return };
+    /// Records the columns that the RETURNING clause of a write reads, and masks those that the
+    /// user may not see. `target` is the FROM item (entry) of the written table.
+    fn analyze_returning(
+        &mut self,
+        returning: Option<&mut pb::ReturningClause>,
+        target: &RangeEntry,
+    ) {
+        let Some(returning) = returning else { return };
         self.collector.facts.rows.has_returning = true;
 
         // RETURNING can name the target as `old`, as `new`, or by an alias from its WITH options.
         let mut aliases = vec!["old".to_owned(), "new".to_owned()];
-        for option in &clause.options {
+        for option in &returning.options {
             if let Some(NodeEnum::ReturningOption(option)) = &option.node {
                 aliases.push(option.value.clone());
             }
@@ -46,19 +51,28 @@ impl Analyzer<'_> {
             }
         }
 
-        // A column can be masked only if the list names it.
+        // The written table cannot be replaced with a masking subquery, so each column reference is
+        // masked separately. A `*` must therefore be expanded into columns first.
         if self.rewriter.masks.is_some() {
-            self.resolver.expand_returning_stars(clause, target);
+            self.resolver.expand_returning_stars(returning, target);
         }
 
+        // Analyse each output expression. While `in_returning` is set, that also replaces a
+        // reference to a masked column of the target with its mask.
         let was_in_returning = std::mem::replace(&mut self.clause.in_returning, true);
-        clause.exprs.children(self);
+        returning.exprs.children(self);
         self.clause.in_returning = was_in_returning;
     }
 
-    /// Analyses an INSERT, including its ON CONFLICT and RETURNING clauses.
+    /// Records what an INSERT reads and writes, including in ON CONFLICT and RETURNING. If the user
+    /// sees some columns only as masks, such as `***`, also rewrites the statement so that it
+    /// neither reveals their real values nor stores a mask as data.
+    ///
+    /// `x.children(walk)` analyses the expressions in `x`, where `walk` is this analyser.
     pub(crate) fn analyze_insert(&mut self, insert: &mut pb::InsertStmt) {
         let Self { resolver, script, collector, clause, .. } = self;
+        // Policy needs to know how many existing rows the statement can change (its extent), and
+        // whether it stores data that it reads from tables.
         collector.add_kind(StatementKind::Insert, clause);
         collector.record_insert_extent(insert, resolver, script, clause);
         let copies_data = persisted_reads::insert_copies_data(insert.select_stmt.as_deref_mut());
@@ -69,48 +83,56 @@ impl Analyzer<'_> {
             walk.analyze_ctes(insert.with_clause.as_mut());
             insert.select_stmt.children(walk);
 
+            // `target_table` is `None` if the catalog lacks the table. `target_entry` is the FROM
+            // item through which the other clauses refer to it.
             let Some(relation) = insert.relation.as_ref() else { return };
             walk.collector.facts.rows.upserts |= insert.on_conflict_clause.is_some();
             let Analyzer { resolver, script, collector, clause, .. } = walk;
-            let (target, entry) = collector.resolve_target(relation, resolver, script, clause);
+            let (target_table, target_entry) =
+                collector.resolve_target(relation, resolver, script, clause);
 
             // Without a column list, the values fill the table's columns in order, and the
             // remaining columns get their defaults.
-            let mut columns = assigned_columns(&insert.cols);
-            if columns.is_empty() {
+            let mut written_columns = assigned_columns(&insert.cols);
+            if written_columns.is_empty() {
                 walk.code.record_column_defaults_use();
-                columns = all_columns(target.as_ref());
-                columns.truncate(max_values_per_row(insert.select_stmt.as_deref()));
+                written_columns = all_columns(target_table.as_ref());
+                written_columns.truncate(max_values_per_row(insert.select_stmt.as_deref()));
             }
             for column in &mut insert.cols {
                 analyze_subscripts(walk, column);
             }
 
-            walk.resolver.push_entry(entry.clone());
+            walk.resolver.push_entry(target_entry.clone());
             if let Some(conflict) = insert.on_conflict_clause.as_mut() {
-                walk.collector.proposed.record_conflict_clause(conflict, target.as_ref());
+                walk.collector.proposed.record_conflict_clause(conflict, target_table.as_ref());
                 let updates_rows = is_do_update(conflict);
-                walk.analyze_conflict_target(conflict.infer.as_deref_mut(), &entry, updates_rows);
+                walk.analyze_conflict_target(
+                    conflict.infer.as_deref_mut(),
+                    &target_entry,
+                    updates_rows,
+                );
 
                 // DO UPDATE sees the proposed row as `excluded`, and writes further columns.
                 let excluded = RangeEntry::derived("excluded");
                 walk.resolver.push_entry(RangeEntry { unqualified: false, ..excluded });
-                columns.extend(assigned_columns(&conflict.target_list));
+                written_columns.extend(assigned_columns(&conflict.target_list));
 
                 let copies_data = persisted_reads::upsert_copies_data(&mut conflict.target_list);
                 walk.collector.record_persisted_rows(copies_data, &walk.clause);
 
-                // Where a mask is a constant, the proposed value replaces `excluded.column`.
-                if let Some(target) = &target
+                // DO UPDATE must not save a mask over a real value. A mask is recognized only in a
+                // literal or parameter, so `excluded.column` is replaced with the proposed value.
+                if let Some(target_table) = &target_table
                     && let Some(row) = omission::single_values_row(insert.select_stmt.as_deref())
                 {
-                    let masks = walk.write_target_masks(target);
+                    let masks = walk.write_target_masks(target_table);
                     omission::inline_excluded_values(
                         &mut walk.rewriter,
                         &mut conflict.target_list,
-                        target,
+                        target_table,
                         &masks,
-                        &columns,
+                        &written_columns,
                         row,
                         &walk.resolver,
                     );
@@ -118,63 +140,69 @@ impl Analyzer<'_> {
 
                 walk.analyze_set_list(
                     &mut conflict.target_list,
-                    target.as_ref(),
-                    &entry,
+                    target_table.as_ref(),
+                    &target_entry,
                     &mut insert.with_clause,
                 );
                 conflict.where_clause.children(walk);
 
-                // RETURNING cannot see `excluded`, and the target may have that name.
+                // Remove `excluded` from the scope again. RETURNING cannot see it, and the target
+                // may have that name.
                 if let Some(level) = walk.resolver.levels.last_mut() {
                     level.entries.pop();
                 }
             }
 
-            walk.record_target_write(target.as_ref(), &entry, &columns);
+            walk.record_target_write(target_table.as_ref(), &target_entry, &written_columns);
 
             // A row that consists of masks must not be stored as real data.
-            if let Some(target) = &target {
-                let masks = walk.write_target_masks(target);
-                walk.rewriter.guard_against_inserting_masks(insert, target, &masks);
+            if let Some(target_table) = &target_table {
+                let masks = walk.write_target_masks(target_table);
+                walk.rewriter.guard_against_inserting_masks(insert, target_table, &masks);
             }
-            walk.analyze_returning(insert.returning_clause.as_mut(), &entry);
+            walk.analyze_returning(insert.returning_clause.as_mut(), &target_entry);
         });
     }
 
-    /// Analyses the conflict target of ON CONFLICT. `updates` is true for DO UPDATE, whose change
-    /// identifies the conflicting row.
+    /// Records the columns that the conflict target of ON CONFLICT, such as `(email)`, reads from
+    /// the written table `entry`. `updates_rows` is true for DO UPDATE, and false for DO NOTHING.
     fn analyze_conflict_target(
         &mut self,
         infer: Option<&mut pb::InferClause>,
         entry: &RangeEntry,
-        updates: bool,
+        updates_rows: bool,
     ) {
         let Some(infer) = infer else { return };
 
         // The columns of a named constraint are not known here, so DO UPDATE reads all columns.
         let names_constraint = !infer.conname.is_empty();
-        if updates && names_constraint {
+        if updates_rows && names_constraint {
             self.record_entry_read(entry, None);
         }
 
-        // DO UPDATE reveals which row has a value, which is a read of the column. DO NOTHING
-        // reveals only that some row has it, which is counted instead.
+        // DO UPDATE changes the row that has the proposed key, and so reveals which row that is.
+        // This counts as a read of the key columns. DO NOTHING reveals only that some row has the
+        // key, which is accounted for elsewhere by counting the proposed rows.
         for element in &infer.index_elems {
             let Some(NodeEnum::IndexElem(element)) = &element.node else { continue };
             let is_column = !element.name.is_empty();
-            if updates && is_column {
+            if updates_rows && is_column {
                 self.record_entry_read(entry, Some(&element.name));
             }
         }
 
+        // Analyse the index expressions and the WHERE clause.
         infer.children(self);
     }
 
-    /// Analyses an UPDATE: its target, its extent, and the reads of its clauses.
+    /// Records what an UPDATE reads and writes, and how many rows it can affect (its extent). Also
+    /// rewrites its clauses to protect masked columns, if there are any.
     pub(crate) fn analyze_update(&mut self, update: &mut pb::UpdateStmt) {
         self.collector.add_kind(StatementKind::Update, &self.clause);
         self.with_query_level(|walk| {
             walk.analyze_ctes(update.with_clause.as_mut());
+            // `target` is the written table, or `None` if the catalog lacks it. `entry` is the FROM
+            // item through which the other clauses refer to it.
             let Some(relation) = update.relation.as_ref() else { return };
             let Analyzer { resolver, script, collector, clause, .. } = walk;
             let (target, entry) = collector.resolve_target(relation, resolver, script, clause);
@@ -194,7 +222,8 @@ impl Analyzer<'_> {
             let written_columns = assigned_columns(&update.target_list);
             walk.record_target_write(target.as_ref(), &entry, &written_columns);
 
-            // An assignment that copies from another column stores the data that it reads.
+            // An assignment from another column stores data that the statement reads. Policy needs
+            // to know that, because the copy can be read later.
             let is_only_relation = update.from_clause.is_empty();
             let copies_data =
                 persisted_reads::set_list_copies_data(&mut update.target_list, is_only_relation);
@@ -217,11 +246,14 @@ impl Analyzer<'_> {
         });
     }
 
-    /// Analyses a DELETE: its target, its extent, and the reads of its clauses.
+    /// Records what a DELETE reads and writes, and how many rows it can affect (its extent). Also
+    /// rewrites its clauses to protect masked columns, if there are any.
     pub(crate) fn analyze_delete(&mut self, delete: &mut pb::DeleteStmt) {
         self.collector.add_kind(StatementKind::Delete, &self.clause);
         self.with_query_level(|walk| {
             walk.analyze_ctes(delete.with_clause.as_mut());
+            // `target` is the written table, or `None` if the catalog lacks it. `entry` is the FROM
+            // item through which the other clauses refer to it.
             let Some(relation) = delete.relation.as_ref() else { return };
             let Analyzer { resolver, script, collector, clause, .. } = walk;
             let (target, entry) = collector.resolve_target(relation, resolver, script, clause);
@@ -238,7 +270,8 @@ impl Analyzer<'_> {
                 clause,
             );
 
-            // Deleting a row counts as a write to every column.
+            // Deleting a row counts as a write to every column. If the target is a view,
+            // `deletes_rows` extends that to every column of its base tables.
             let columns = all_columns(target.as_ref());
             let outer_deletes_rows = std::mem::replace(&mut walk.clause.deletes_rows, true);
             walk.record_target_write(target.as_ref(), &entry, &columns);
@@ -269,7 +302,10 @@ impl Analyzer<'_> {
         restore_filters(condition, matched);
     }
 
-    /// Analyses a MERGE: its target, its source, and the action of each WHEN clause.
+    /// Records what a MERGE reads and writes, and how many rows it can affect (its extent). Also
+    /// rewrites its clauses to protect masked columns, if there are any.
+    ///
+    /// `x.children(walk)` analyses the expressions in `x`, where `walk` is this analyser.
     pub(crate) fn analyze_merge(&mut self, merge: &mut pb::MergeStmt) {
         self.collector.add_kind(StatementKind::Merge, &self.clause);
         // MERGE always copies rows from a source.
@@ -278,6 +314,8 @@ impl Analyzer<'_> {
 
         self.with_query_level(|walk| {
             walk.analyze_ctes(merge.with_clause.as_mut());
+            // `target` is the written table, or `None` if the catalog lacks it. `entry` is the FROM
+            // item through which the other clauses refer to it.
             let Some(relation) = merge.relation.as_ref() else { return };
             let Analyzer { resolver, script, collector, clause, .. } = walk;
             let (target, entry) = collector.resolve_target(relation, resolver, script, clause);
@@ -307,7 +345,9 @@ impl Analyzer<'_> {
             merge.join_condition.children(walk);
 
             let mut written_columns = Vec::new();
-            // A WHEN NOT MATCHED clause sees only the source or only the target.
+            // A WHEN NOT MATCHED clause sees only the source or only the target. `partly_visible`
+            // tells name resolution that a name which matches one of them may still mean an outer
+            // column.
             let was_partly_visible = walk.resolver.set_partly_visible(true);
             for when in &mut merge.merge_when_clauses {
                 let Some(NodeEnum::MergeWhenClause(when)) = when.node.as_mut() else { continue };
@@ -320,7 +360,8 @@ impl Analyzer<'_> {
                 written_columns.extend(columns);
 
                 if when.command_type() == pb::CmdType::CmdUpdate {
-                    // The SET list is analysed apart from the rest of the clause.
+                    // A SET list needs its own analysis, which keeps masks from being stored over
+                    // real values. It is taken out meanwhile, so that `children` does not visit it.
                     let mut set_list = std::mem::take(&mut when.target_list);
                     when.children(walk);
                     walk.analyze_set_list(

@@ -100,7 +100,12 @@ struct GuardrailPass<'a> {
 }
 
 impl GuardrailPass<'_> {
-    /// Records the guardrail facts of one statement.
+    /// Records the facts about one statement that safety limits (guardrails) need: its use of
+    /// cursors, its table locks, its DDL, and attempts to leave read-only mode.
+    ///
+    /// A limit on changed rows relies on the count in the server's command tag, as in `UPDATE 3`.
+    /// `counted_writes` is the number of writes that report one. `uncounted_changes` is set if rows
+    /// may change without one.
     fn visit_statement(&mut self, node: Option<&Node>) {
         let Some(node) = node.and_then(|node| node.node.as_ref()) else { return };
         match node {
@@ -112,7 +117,9 @@ impl GuardrailPass<'_> {
             NodeEnum::TruncateStmt(_) => self.facts.uncounted_changes = true,
             NodeEnum::PrepareStmt(prepare) => self.visit_statement(prepare.query.as_deref()),
             NodeEnum::ExplainStmt(explain) => {
-                // The command tag of EXPLAIN ANALYZE has no row count.
+                // The command tag of EXPLAIN has no row count, even with ANALYZE. So the inner
+                // statement is visited for its other facts, and its effect on `counted_writes` is
+                // undone.
                 let earlier_writes = self.counted_writes;
                 self.visit_statement(explain.query.as_deref());
                 self.counted_writes = earlier_writes;

@@ -87,11 +87,11 @@ impl LockTimeoutCap {
         }
     }
 
-    /// Rewrites a `set_config` call so that it cannot raise `lock_timeout` above the maximum.
-    /// `has_nested_change` is true if a call among its arguments was already rewritten.
+    /// Rewrites `set_config(name, value, is_local)` so that it cannot raise `lock_timeout` above
+    /// the maximum. If the name or the value is not a constant, the value is replaced with an
+    /// expression that makes the check on the server.
     ///
-    /// The name and the value can be parameters. In that case the server compares them, and also
-    /// converts the value's unit.
+    /// `has_nested_change` is true if a call among the arguments was already rewritten.
     fn cap_set_config_call(&mut self, call: &mut pb::FuncCall, has_nested_change: bool) {
         let [name, value, _is_local] = call.args.as_mut_slice() else { return };
 
@@ -105,14 +105,17 @@ impl LockTimeoutCap {
             _ => {}
         }
 
-        // The arguments are copied, so nested calls would grow exponentially.
+        // The expression below repeats the arguments, so nested calls would grow exponentially.
+        // Such a statement is rejected.
         if has_nested_change {
             self.has_failed = true;
             return;
         }
 
-        // The new value is the client's own for any other setting, and for a timeout within the
-        // maximum. The placeholder $1000000 stands for the name, and $1000001 for the value.
+        // For any other setting, the expression yields the client's value. For `lock_timeout`, it
+        // applies the value locally so that the server normalizes its unit, and keeps it if it is
+        // between 1 ms and the maximum. Otherwise, including for 0 (no timeout), it yields the
+        // maximum. The placeholder $1000000 stands for `name`, and $1000001 for `value`.
         let max = self.max.0;
         let expression = format!(
             "CASE WHEN pg_catalog.lower(($1000000)::pg_catalog.text COLLATE pg_catalog.\"C\") OPERATOR(pg_catalog.<>) '{LOCK_TIMEOUT}' \
@@ -128,6 +131,8 @@ impl LockTimeoutCap {
 }
 
 impl Visitor for LockTimeoutCap {
+    /// Lowers to the maximum every `lock_timeout` that `node` or its descendants set, by SET or by
+    /// `set_config`. `x.children(self)` applies this method to the nodes in `x`.
     fn node(&mut self, node: &mut Node) {
         let Some(inner) = &mut node.node else { return };
 
@@ -147,7 +152,8 @@ impl Visitor for LockTimeoutCap {
             NodeEnum::DeleteStmt(delete) => delete.children(self),
             NodeEnum::MergeStmt(merge) => merge.children(self),
             NodeEnum::CreateTableAsStmt(create) => create.query.children(self),
-            // This visits the operands of an expression, but nothing in any other statement.
+            // This descends into an expression. It fails for any other kind of statement, whose
+            // contents are then left as they are.
             other => drop(visit_node_children(other, self)),
         }
 

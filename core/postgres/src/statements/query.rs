@@ -47,7 +47,11 @@ impl Analyzer<'_> {
         set(self, false);
     }
 
-    /// Analyses one query in a query level of its own, and applies masks to it if there are any.
+    /// Records what one query reads, in a name scope (query level) of its own. If the user sees
+    /// some columns only masked, each table that has them is replaced with a subquery that masks
+    /// them.
+    ///
+    /// `x.children(walk)` analyses the expressions in `x`, where `walk` is this analyser.
     pub(crate) fn analyze_select(&mut self, select: &mut pb::SelectStmt) {
         if !select.locking_clause.is_empty() {
             self.collector.add_session_effect(SessionEffect::RowLocks);
@@ -55,6 +59,8 @@ impl Analyzer<'_> {
 
         self.with_query_level(|walk| {
             walk.analyze_ctes(select.with_clause.as_mut());
+            // A small LIMIT bounds how often this query's expressions run, which matters for
+            // functions that take locks. The enclosing query's value is restored at the end.
             let outer_has_small_limit = walk.clause.has_small_limit;
             walk.clause.has_small_limit = has_small_limit(select);
 
@@ -66,7 +72,8 @@ impl Analyzer<'_> {
                 walk.record_into_clause(into, if_not_exists);
             }
 
-            // A set operation or a VALUES list coerces each column to a common type.
+            // A set operation or a VALUES list coerces each column to a common type, which can run
+            // a user-defined cast.
             let is_set_operation = select.larg.is_some();
             if is_set_operation || !select.values_lists.is_empty() {
                 walk.code.record_coercion();
@@ -76,14 +83,18 @@ impl Analyzer<'_> {
             select.larg.children(walk);
             select.rarg.children(walk);
 
-            // FROM comes before the other clauses, because it brings the relations into scope.
+            // FROM comes before the other clauses, because it brings the relations into scope. A
+            // masking subquery has no system columns, such as `ctid`, unless they are requested
+            // first.
             let outer_system_columns = walk.rewriter.request_system_columns(select);
             for item in &mut select.from_clause {
                 walk.analyze_from_item(item);
             }
             walk.rewriter.system_columns = outer_system_columns;
 
-            // The query is adapted to the subselects that have replaced masked relations.
+            // A masking subquery does not behave quite like its table. So `*` must skip the added
+            // system columns, GROUP BY can no longer rely on a primary key, and the equality
+            // filters that may see real values must move inside the subquery.
             let Analyzer { rewriter, resolver, collector, .. } = walk;
             rewriter.expand_stars(select, resolver, collector);
             rewriter.add_key_dependent_group_columns(select, resolver, collector);
@@ -95,6 +106,7 @@ impl Analyzer<'_> {
             select.having_clause.children(walk);
             select.window_clause.children(walk);
 
+            // DISTINCT ON, GROUP BY and ORDER BY can also refer to output columns by name.
             let output_names = output_names_if_needed(select);
             walk.analyze_sort_items(&mut select.distinct_clause, &output_names);
             walk.analyze_group_items(&mut select.group_clause, &output_names);
@@ -162,8 +174,11 @@ impl Analyzer<'_> {
         self.resolver.set_partly_visible(before);
     }
 
-    /// Analyses one item of a FROM clause according to its kind, and brings it into scope. A masked
-    /// relation is replaced by a subselect.
+    /// Records what one item of a FROM clause reads, and brings its name into scope. A relation
+    /// with masked columns is replaced, in `node`, with a subquery that masks them.
+    ///
+    /// `x.children(self)` analyses the expressions in `x`. A derived entry is a name in scope whose
+    /// columns come from a subquery or function, and not directly from a table.
     fn dispatch_from_item(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::RangeVar(relation)) => {
@@ -199,6 +214,7 @@ impl Analyzer<'_> {
                 if let Some(relation) = sample.relation.as_mut() {
                     self.analyze_from_item(relation);
                 }
+                // The sampling method is a function, so it is checked like a call.
                 let method = parse::strings(&sample.method);
                 self.record_call(&method, None);
                 sample.args.children(self);
@@ -235,7 +251,8 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Analyses a JOIN: its two sides, its condition, and the aliases that it brings into scope.
+    /// Records the columns that a JOIN reads, and brings its two sides and its aliases into scope.
+    /// An entry is a FROM item that is in scope.
     fn analyze_join(&mut self, join: &mut pb::JoinExpr) {
         // Each side appends its entries to the current query level.
         let left_start = current_entries(&self.resolver).len();
@@ -247,10 +264,14 @@ impl Analyzer<'_> {
             self.analyze_from_item(right);
         }
 
+        // Matching columns by name is expensive for hostile SQL, so it is charged to a work budget.
+        // An exhausted budget marks the statement as not fully analysed.
         let Self { resolver, collector, rewriter, .. } = self;
         if !resolver.charge_budget_for_lookup(collector, rewriter) {
             return;
         }
+        // For a masked table, `tableoid` is replaced with a constant. That would be wrong on the
+        // side that an outer join can fill with NULLs.
         resolver.clear_nullable_tableoids(join.jointype(), left_start, right_start);
         let entries = current_entries(resolver).to_vec();
         let left = entries.get(left_start..right_start).unwrap_or_default();
@@ -275,13 +296,15 @@ impl Analyzer<'_> {
             self.record_natural_join(right, left);
         }
 
+        // Analyse the ON condition.
         join.quals.children(self);
 
         if let Some(entry) = using_alias_entry(join) {
             self.resolver.push_entry(entry);
         }
         if let Some(alias) = &join.alias {
-            // The alias hides the joined relations, and its columns can be any of theirs.
+            // In `(a JOIN b …) AS j`, the alias replaces both sides in the scope. References
+            // through it are not traced, so all columns of both sides count as read.
             for entry in left.iter().chain(right) {
                 self.record_entry_read(entry, None);
             }
@@ -322,8 +345,9 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Analyses a relation in a FROM clause. Returns the masking subselect that replaces it, if
-    /// there is one.
+    /// Records the read of a table, view or CTE that a FROM clause names, and brings it into scope
+    /// as an entry. If the relation can expose masked columns, returns the subquery that must
+    /// replace it.
     fn analyze_from_relation(&mut self, relation: &mut pb::RangeVar) -> Option<NodeEnum> {
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
         let (alias, renames) = alias_and_columns(relation.alias.as_ref());
@@ -344,13 +368,15 @@ impl Analyzer<'_> {
         let mut entry = match resolved {
             ResolvedRelation::Relation(table) => {
                 let excludes_children = !relation.inh;
-                // An expanded view becomes part of the client's SQL, so its names are qualified.
+                // A view's definition may be pasted into the client's SQL, where the session's
+                // search path applies. Its names must therefore carry their schemas.
                 if resolver.is_inside_view() {
                     relation.schemaname.clone_from(&table.schema);
                 }
                 collector.record_read(table, &[], excludes_children, resolver, clause);
 
-                // The views that the statement itself names are noted for its references.
+                // `references` is set in the pass that verifies rewritten SQL, which needs to know
+                // the views that the SQL still names directly.
                 if let Some(references) = &mut collector.references
                     && table.definition.is_some()
                     && !resolver.is_inside_view()
@@ -358,8 +384,8 @@ impl Analyzer<'_> {
                     references.views.insert(table.oid);
                 }
 
-                // With masks, the relation may be replaced. Without them, only the reads of a
-                // view's definition are recorded.
+                // If the user has masks, the relation may be replaced, which also analyses a view's
+                // definition. Without masks, the reads of that definition are recorded separately.
                 replacement = self.build_masking_subselect(table, relation);
                 if self.rewriter.masks.is_none() {
                     self.record_view_reads(table);
@@ -367,8 +393,9 @@ impl Analyzer<'_> {
 
                 let mut entry =
                     RangeEntry::relation(self.resolver.catalog, table, &alias, excludes_children);
-                // A definition keeps its SQL, so the relation's masked columns are guarded like
-                // those of a write's target.
+                // SQL that DDL stores, as in CREATE VIEW, is not given a masking subquery. `target`
+                // marks a table that keeps its real values in this way, like the target of a write,
+                // so that each use of its masked columns is checked.
                 entry.target = self.rewriter.masks.is_some()
                     && self.clause.retention.is_inside_definition()
                     && table.kind != RelationKind::View;
@@ -406,63 +433,78 @@ impl Analyzer<'_> {
         self.resolver.push_entry(entry);
     }
 
-    /// Returns the subselect that masks `found` for the principal, or `None` if the relation is not
-    /// replaced. `relation` is the FROM item that names it.
+    /// Returns the subquery that replaces `relation` in a FROM clause, with a mask in place of each
+    /// column that the user may not see. `from_item` is the name as the client wrote it.
+    ///
+    /// Returns `None` if no replacement is needed. It also returns `None` if masking is impossible,
+    /// after recording that the statement must be refused or approved.
     fn build_masking_subselect(
         &mut self,
-        found: &Relation,
-        relation: &pb::RangeVar,
+        relation: &Relation,
+        from_item: &pb::RangeVar,
     ) -> Option<NodeEnum> {
         let Self { resolver, collector, code, rewriter, clause, .. } = self;
         let masks = rewriter.masks?;
-        let only = !relation.inh;
-        let masked = mask::effective_column_masks(resolver.catalog, masks, found, only);
-        let is_view = found.kind == RelationKind::View;
+        let only = !from_item.inh;
+        let column_masks = mask::effective_column_masks(resolver.catalog, masks, relation, only);
+        let is_view = relation.kind == RelationKind::View;
 
-        let must_follow_definition = resolver.must_follow_definition(found, masks, code);
-        if masked.is_empty() && !must_follow_definition {
+        // A view or materialized view can expose the masked columns of its base tables without
+        // having masks of its own. Its definition must then be examined.
+        let must_follow_definition = resolver.must_follow_definition(relation, masks, code);
+        if column_masks.is_empty() && !must_follow_definition {
             return None;
         }
 
-        // DDL that stores this query cannot be masked. A table's masked columns are guarded
-        // where they are used. For a view, the DDL needs an approval or is refused.
+        // A query that DDL stores, as in CREATE VIEW, cannot be rewritten. For a table, each use of
+        // a masked column is checked later. For a view, the DDL needs an approval, or is refused if
+        // it cannot get one.
         if clause.retention.is_inside_definition() {
-            let is_guarded = !must_follow_definition && !is_view;
-            if !is_guarded && !collector.record_ddl_over_masked_columns(found, clause) {
+            let is_plain_table = !must_follow_definition && !is_view;
+            if is_plain_table {
+                return None;
+            }
+            let can_be_approved = collector.record_ddl_over_masked_columns(relation, clause);
+            if !can_be_approved {
                 let reason = "the definition would store its masked data";
-                rewriter.refuse_rewrite(format!("{}.{}: {reason}", found.schema, found.name));
+                rewriter.refuse_rewrite(format!("{}.{}: {reason}", relation.schema, relation.name));
             }
             return None;
         }
 
         // A materialized view stores its rows, so it cannot be read through its definition.
         // It is either refused, or masked like a table.
-        if must_follow_definition && !is_view && resolver.must_refuse_matview(found, masks, code) {
-            rewriter
-                .refuse_rewrite(format!("{}.{} stores masked values", found.schema, found.name));
+        if must_follow_definition && !is_view && resolver.must_refuse_matview(relation, masks, code)
+        {
+            rewriter.refuse_rewrite(format!(
+                "{}.{} stores masked values",
+                relation.schema, relation.name
+            ));
             return None;
         }
-        if masked.is_empty() && !is_view {
+        if column_masks.is_empty() && !is_view {
             return None;
         }
 
-        let cost = found.columns.len() * EMITTED_COLUMN_COST;
+        let cost = relation.columns.len() * EMITTED_COLUMN_COST;
         if !resolver.charge_budget(cost, collector, rewriter) {
             return None;
         }
 
-        // The subselect reads from the view's expanded definition, or else from the relation.
+        // A view that exposes masked columns is replaced with its definition, whose tables are
+        // masked in turn. A security barrier keeps the client's conditions from running on rows
+        // that the view hides.
         let mut view_query = None;
         let must_expand = must_follow_definition && is_view;
-        if must_expand && let Some(definition) = &found.definition {
-            let expanded = self.expand_view(found, definition);
+        if must_expand && let Some(definition) = &relation.definition {
+            let expanded = self.expand_view(relation, definition);
             let select = self.rewriter.ok_or_refuse(expanded)?;
             let query =
-                if found.row_security { mask::add_security_barrier(select) } else { select };
+                if relation.row_security { mask::add_security_barrier(select) } else { select };
             view_query = Some(query);
         }
 
-        self.rewriter.mask_source(found, relation, &masked, view_query, &self.resolver)
+        self.rewriter.mask_source(relation, from_item, &column_masks, view_query, &self.resolver)
     }
 }
 
@@ -590,43 +632,47 @@ impl MaskRewriter<'_> {
         reads.any(|read| read.columns.contains(column) || read.columns.contains("*"))
     }
 
-    /// Builds the subselect that applies the masks `masked` to `found`, which the FROM item
-    /// `relation` names. For a view, `view_query` is its expanded definition.
+    /// Builds the subquery that reads `relation` with a mask in place of each column in `masked`.
+    /// It replaces `from_item`, the name as the client wrote it. For a view, `view_query` is its
+    /// rewritten definition. If the subquery cannot be built, refuses the statement and returns
+    /// `None`.
     #[inline]
     fn mask_source(
         &mut self,
-        found: &Relation,
-        relation: &pb::RangeVar,
+        relation: &Relation,
+        from_item: &pb::RangeVar,
         masked: &BTreeMap<String, ColumnMask>,
         view_query: Option<Box<pb::SelectStmt>>,
         resolver: &NameResolver<'_>,
     ) -> Option<NodeEnum> {
-        let system_columns = resolver.needed_system_columns(found, self);
+        let system_columns = resolver.needed_system_columns(relation, self);
 
-        // The subselect computes only the masks that the statement reads.
+        // Computing a mask from the real value needs a privilege on the column. So that is done
+        // only for the columns that the statement reads, and the others get a constant.
         let computed = masked
             .iter()
             .filter(|(column, mask)| !is_constant(mask) && self.is_column_read(column))
             .map(|(column, _)| column)
             .collect();
 
-        // It selects only the columns that the statement may need. `None` selects all columns.
+        // The subquery selects only the columns that the client's SQL may refer to. `None` selects
+        // all columns.
         let selected = match &self.named_columns {
-            Some(named) if !resolver.is_inside_view() && !found.is_system() => {
-                named.columns_needed_from(relation, found)
+            Some(named) if !resolver.is_inside_view() && !relation.is_system() => {
+                named.columns_needed_from(from_item, relation)
             }
             _ => None,
         };
 
         let source = MaskedSource {
             selected,
-            relation: found,
+            relation,
             masked,
-            only: !relation.inh,
+            only: !from_item.inh,
             system_columns: &system_columns,
             computed,
         };
-        let subselect = source.build_subselect(view_query, relation);
+        let subselect = source.build_subselect(view_query, from_item);
         self.ok_or_refuse(subselect)
     }
 

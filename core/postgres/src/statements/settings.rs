@@ -156,8 +156,12 @@ impl FactCollector {
         }
     }
 
-    /// Analyses `current_setting(name)` like SHOW. If the name is a parameter, the rewrite makes
-    /// PostgreSQL check it at execution time.
+    /// Keeps `current_setting(name)` from reading the settings that hold the secret key of the
+    /// masks.
+    ///
+    /// A constant name is checked here. A parameter is rewritten so that PostgreSQL checks it at
+    /// execution time. Any other name, except `pg_settings.name`, makes the statement opaque,
+    /// meaning that its effects are unknown.
     pub(crate) fn analyze_current_setting_call(
         &mut self,
         args: &mut [Node],
@@ -176,7 +180,8 @@ impl FactCollector {
             self.refuse_mask_key_read(&constant_name);
             return;
         }
-        // The gateway's own settings are not listed in `pg_settings`.
+        // A name that comes from `pg_settings.name` is safe, because that view does not list the
+        // key.
         if resolver.is_pg_settings_name_column_ref(name) {
             return;
         }
@@ -190,6 +195,7 @@ impl FactCollector {
         }
 
         self.reads_bound_setting = true;
+        // Only the analysis that applies masks rewrites the SQL.
         if rewriter.masks.is_some() {
             guard_setting_name(name, rewriter);
         }

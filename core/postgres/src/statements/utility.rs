@@ -158,20 +158,20 @@ impl Analyzer<'_> {
         self.clause.is_plan_only = before;
     }
 
-    /// Analyses a TRUNCATE, including the tables that CASCADE empties.
+    /// Records the tables that a TRUNCATE empties, including those that CASCADE reaches.
     fn analyze_truncate(&mut self, truncate: &pb::TruncateStmt) {
         let Self { resolver, script, collector, clause, .. } = self;
         let cascades = truncate.behavior() == pb::DropBehavior::DropCascade;
 
-        // Without CASCADE, emptying the session's temporary tables is recorded as a DELETE.
-        let counts_as_delete = !cascades
-            && script.record_temp_truncate_as_delete(
-                &truncate.relations,
-                resolver,
-                collector,
-                clause,
-            );
-        if !counts_as_delete {
+        // Emptying only the session's own tables affects nobody else, so policy sees it as a
+        // DELETE. The call records that and returns true, or records nothing if some table is not
+        // its own.
+        let is_recorded_as_delete = if cascades {
+            false
+        } else {
+            script.record_temp_truncate_as_delete(&truncate.relations, resolver, collector, clause)
+        };
+        if !is_recorded_as_delete {
             collector.add_kind(Kind::Truncate, clause);
         }
 
@@ -266,8 +266,9 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Analyses `COPY table TO`. If the table is masked, rewrites the statement to copy from a
-    /// query.
+    /// Records the columns that `COPY table TO` reads. COPY cannot apply masks to a table, so if
+    /// the user may not see some values, the statement is rewritten to `COPY (SELECT …) TO` and
+    /// that query is masked.
     fn analyze_copy_out(
         &mut self,
         copy: &mut pb::CopyStmt,
@@ -287,11 +288,14 @@ impl Analyzer<'_> {
         // COPY of a table leaves its children out.
         let excludes_children = true;
         collector.record_read(table, &columns, excludes_children, resolver, clause);
+        // `references` is set in the pass that verifies rewritten SQL, which must see this read
+        // too.
         if let Some(references) = &mut collector.references {
             let is_target = false;
             references.note_read(table, &columns, excludes_children, is_target);
         }
 
+        // Without masks nothing is rewritten. For a view, the reads of its definition still count.
         let Some(masks) = rewriter.masks else {
             self.record_view_reads(table);
             return;
@@ -321,8 +325,12 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Analyses a maintenance command or a command that affects the server. Any other statement is
-    /// passed on as DDL.
+    /// Records the kind of a maintenance or server command, and the tables that it uses. Any other
+    /// statement is passed on as DDL.
+    ///
+    /// Maintenance can run user code. `record_global_reindex` accounts for the index expressions of
+    /// all tables, if the command does not name its tables. `record_ddl_event` accounts for event
+    /// triggers.
     fn analyze_maintenance(&mut self, node: &mut Node) {
         let Self { resolver, script, collector, code, clause, .. } = self;
         match node.node.as_mut() {
@@ -342,6 +350,7 @@ impl Analyzer<'_> {
                     self.record_global_reindex();
                     return;
                 };
+                // The new row order can reveal how masked values compare, so it is recorded.
                 let table = collector.record_relation_use(relation, resolver, script, clause);
                 if let Some(table) = table {
                     collector.record_cluster_order(&table, &cluster.indexname, resolver, clause);
@@ -372,14 +381,16 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Analyses REFRESH MATERIALIZED VIEW.
+    /// Records the effects of REFRESH MATERIALIZED VIEW, which writes the view and reruns its
+    /// query.
     fn analyze_refresh_matview(&mut self, refresh: &pb::RefreshMatViewStmt) {
         let Self { resolver, script, collector, code, clause, .. } = self;
         collector.add_kind(Kind::Maintenance, clause);
         if refresh.skip_data {
-            // WITH NO DATA leaves the view unreadable.
+            // WITH NO DATA discards the view's rows, so it counts as a TRUNCATE.
             collector.add_kind(Kind::Truncate, clause);
         }
+        // A refresh fires event triggers, as DDL does.
         code.record_ddl_event();
         // CONCURRENTLY creates the session's temporary schema, which affects name resolution.
         collector.add_session_effect(SessionEffect::Names);
@@ -393,8 +404,9 @@ impl Analyzer<'_> {
         self.record_write(view, &all_columns(Some(view)), excludes_children);
 
         if self.rewriter.masks.is_none() {
-            // The view's query runs again. Its rows stay in the server, but the size of the
-            // view shows whether its filters matched.
+            // The view's query runs again. Its rows stay in the server, but the size of the view
+            // shows whether its filters matched. These reads are recorded only by the pass that
+            // collects facts, and not by the one that applies masks.
             self.record_view_reads(view);
             crate::masking::ordering_leaks::record_matview_filter_columns(
                 &mut self.collector,

@@ -44,8 +44,11 @@ impl FactCollector {
         self.record_extent(extent, clause);
     }
 
-    /// Records the extent of a MERGE, from its join condition and the conditions of the clauses
-    /// that change rows.
+    /// Records how many existing rows a MERGE can change (its extent): none or a few that a key
+    /// identifies (`Bounded`), those that meet a condition (`Filtered`), or `Everything`.
+    ///
+    /// `table` is the written table if it is known, and `entry` is its FROM item. A write to a
+    /// temporary table always counts as bounded.
     pub(crate) fn record_merge_extent(
         &mut self,
         merge: &pb::MergeStmt,
@@ -56,6 +59,7 @@ impl FactCollector {
         clause: &ClauseContext,
     ) {
         use pb::{CmdType, MergeMatchKind};
+        // A condition that is always true, such as `1 = 1`, does not count as a filter.
         let target = WriteTarget { alias: &entry.alias, relation: table };
         let excludes_rows = |condition: &Node| tautologies::can_exclude_rows(condition, target);
         let join_condition = merge.join_condition.as_deref();
@@ -64,7 +68,7 @@ impl FactCollector {
         // Only the WHEN clauses that update or delete affect existing rows.
         let mut changes_rows = false;
         let mut changes_only_matches = true;
-        let mut is_filtered = true;
+        let mut are_all_changes_filtered = true;
         for when in &merge.merge_when_clauses {
             let Some(NodeEnum::MergeWhenClause(when)) = &when.node else { continue };
             if matches!(when.command_type(), CmdType::CmdInsert | CmdType::CmdNothing) {
@@ -76,7 +80,7 @@ impl FactCollector {
             // The write is filtered only if each of these clauses has a condition that can
             // exclude rows: the join condition, or its own.
             let condition = when.condition.as_deref();
-            is_filtered &= is_join_filtered || condition.is_some_and(excludes_rows);
+            are_all_changes_filtered &= is_join_filtered || condition.is_some_and(excludes_rows);
         }
 
         // A join on the key bounds the write, unless a clause also changes unmatched rows.
@@ -84,7 +88,7 @@ impl FactCollector {
             changes_only_matches && resolver.selects_few_rows(join_condition, table, entry);
         let extent = if !changes_rows || changes_few_rows || is_temporary {
             WriteExtent::Bounded
-        } else if is_filtered {
+        } else if are_all_changes_filtered {
             WriteExtent::Filtered
         } else {
             WriteExtent::Everything
@@ -101,8 +105,8 @@ impl FactCollector {
         }
     }
 
-    /// Records the extent of an INSERT. Only ON CONFLICT DO UPDATE changes existing rows, at most
-    /// one per proposed row.
+    /// Records how many existing rows an INSERT can change (its extent). Only ON CONFLICT DO UPDATE
+    /// changes any, at most one for each row that the statement proposes to insert.
     pub(crate) fn record_insert_extent(
         &mut self,
         insert: &pb::InsertStmt,
@@ -126,6 +130,7 @@ impl FactCollector {
             Some(_) => None,
         };
 
+        // A statement that is only planned, as under plain EXPLAIN, proposes no rows.
         if !clause.is_plan_only {
             self.add_proposed_rows(insert, listed_rows, resolver);
         }
@@ -136,8 +141,11 @@ impl FactCollector {
         self.record_extent(extent, clause);
     }
 
-    /// Adds the rows that an INSERT proposes to the query string's total, which is unknown if any
-    /// part of it is. `listed_rows` is their number, if the statement lists them.
+    /// Adds the rows that an INSERT tries to insert to the query string's total. Each row can test
+    /// a guess at a masked value against a constraint, so their number matters.
+    ///
+    /// `listed_rows` is that number, if the statement lists the rows. A total of `None` means
+    /// unknown, and stays so.
     #[inline]
     fn add_proposed_rows(
         &mut self,
@@ -145,8 +153,9 @@ impl FactCollector {
         listed_rows: Option<usize>,
         resolver: &NameResolver<'_>,
     ) {
-        // ORMs insert in bulk with `unnest` of arrays. One error gives one answer however long the
-        // arrays are, so such an INSERT is charged like the longest VALUES list.
+        // ORMs insert in bulk with `unnest` of arrays, whose length is not known here. A constraint
+        // error gives only one answer however long they are, so such an INSERT counts as the
+        // longest VALUES list that is accepted as bounded.
         let is_from_arrays = match insert.select_stmt.as_deref().map(|source| &source.node) {
             Some(Some(NodeEnum::SelectStmt(select))) => {
                 resolver.is_unnest_of_consts_or_params(select)
@@ -294,8 +303,11 @@ impl BoundedWriteCheck<'_> {
         }
     }
 
-    /// Returns the restriction from comparing `column` with `values`, which must be constants or
-    /// parameters.
+    /// Examines `column = value` or `column IN (values)` in the WHERE clause of a write, to help
+    /// prove that it selects only a few rows by key.
+    ///
+    /// Returns the restricted column of the written table and the number of values. Returns `None`
+    /// unless the values are constants or parameters that are compared by the built-in equality.
     fn column_restriction(&self, column: &Node, values: &[Node]) -> Option<ColumnRestriction> {
         let Some(NodeEnum::ColumnRef(reference)) = &column.node else { return None };
 

@@ -70,8 +70,9 @@ pub(crate) fn check_and_estimate_depth(text: &str) -> Result<usize, OpaqueReason
     Ok(scan.longest)
 }
 
-/// Returns `text` without its INSERT statements, whatever its size. A query string is rarely large
-/// for another reason.
+/// Returns `text` without its INSERT statements. Bulk INSERTs are the usual reason why a query
+/// string exceeds the size limits, so this scans the text without enforcing them. If it cannot be
+/// split reliably, it is returned unchanged.
 pub(crate) fn strip_insert_statements(text: &str) -> String {
     let mut scanner = LimitScanner::new(text);
     let mut kept_text = String::new();
@@ -81,11 +82,12 @@ pub(crate) fn strip_insert_statements(text: &str) -> String {
     while let Some(byte) = scanner.peek(0) {
         let token_start = scanner.at;
 
-        // Exceeded limits are ignored here, unless the scanner has stopped inside a token. Only a
-        // comment that is nested too deeply does that.
-        let exceeds_limit = scanner.scan_token().is_err();
+        // `scan_token` fails if a limit is exceeded, but normally still consumes the whole token,
+        // so the failure is ignored. A comment that is nested too deeply is the exception: the
+        // scanner stops inside it, and would read the rest of the comment as SQL.
+        let scan_result = scanner.scan_token();
         let may_be_comment = byte == b'/';
-        if exceeds_limit && may_be_comment {
+        if scan_result.is_err() && may_be_comment {
             return text.to_owned();
         }
 
@@ -156,8 +158,9 @@ impl<'a> LimitScanner<'a> {
         self.group.set_operators += usize::from(["union", "intersect", "except"].iter().any(is));
     }
 
-    /// Advances past one token, and counts it toward the depth estimate. Fails if a limit is
-    /// exceeded.
+    /// Advances past one token of SQL. This scan runs before the parser, and estimates the depth of
+    /// the parse tree from the tokens in each pair of parentheses (a group), so that hostile SQL
+    /// cannot overflow the stack. Fails if a limit is exceeded.
     fn scan_token(&mut self) -> Result<(), OpaqueReason> {
         let (Some(byte), next) = (self.peek(0), self.peek(1)) else { return Ok(()) };
         match byte {
@@ -189,6 +192,7 @@ impl<'a> LimitScanner<'a> {
                 self.at += 1;
                 self.close_nesting_group();
             }
+            // A separator ends a list element or a statement, and adds no depth.
             b',' | b';' => return self.scan_separator(byte),
             _ if is_word_byte(byte) => self.scan_word(),
             _ if is_operator_byte(byte) => self.scan_operator()?,
@@ -199,6 +203,7 @@ impl<'a> LimitScanner<'a> {
             }
         }
 
+        // Each other token may nest the tree one level deeper.
         self.count_token()
     }
 

@@ -130,7 +130,9 @@ pub(super) fn wrap_text(
     for word in letters.split_inclusive(Letter::is_blank) {
         let word_width: u32 = word.iter().map(visible_width).sum();
         for (index, letter) in word.iter().enumerate() {
-            // A word starts on the current line only if all of it fits there.
+            // A word starts on the current line only if all of it fits there, so its first letter
+            // asks for the width of the whole word. A later letter asks only for its own width, and
+            // starts a new line only if the word is wider than a line.
             let needed_width = if index == 0 { word_width } else { visible_width(letter) };
             match lines.last_mut() {
                 Some(line) if used_width + needed_width <= line_width => line.push(*letter),

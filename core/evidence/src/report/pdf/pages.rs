@@ -53,10 +53,12 @@ fn pdf_text_object_at(x: u32, y: u32, drawn: &str) -> String {
 
 /// Returns each page's content stream, with a footer that has `footer_title` and the page number.
 pub(super) fn render_page_streams(boxes: &[LayoutBox], footer_title: &str) -> Vec<String> {
-    // Draw the boxes from top to bottom. The offset runs continuously through all pages.
+    // The pages are treated as one tall column, and `offset` is the distance from its top. Each
+    // multiple of `CONTENT_HEIGHT` is therefore the top of a page.
     let mut pages = PageStreams::default();
     let mut offset: u32 = 0;
     for layout_box in boxes {
+        // A box moves to the next page unless it fits, with the space that it needs below it.
         let used_height = offset % CONTENT_HEIGHT;
         let needed_height = layout_box.height + layout_box.style.keep_free_below;
         let starts_page = used_height == 0 || used_height + needed_height > CONTENT_HEIGHT;

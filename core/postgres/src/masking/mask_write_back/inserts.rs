@@ -18,8 +18,12 @@ use crate::syntax_tree::nodes::assigned_columns;
 use crate::syntax_tree::parse;
 
 impl MaskRewriter<'_> {
-    /// Rewrites an INSERT so that it fails on a row that consists of masks, unless the table is
-    /// empty. `masked` holds the masks of `relation`.
+    /// Keeps an INSERT from storing a mask, such as `***`, that the client was shown in place of a
+    /// real value. `masked` holds the masking rule of each masked column of `relation`.
+    ///
+    /// Parameter values are not known here, so PostgreSQL makes the check. One cell of each suspect
+    /// row is wrapped in a guard, an expression that raises an error if the row holds a mask and
+    /// the table is not empty.
     pub(crate) fn guard_against_inserting_masks(
         &mut self,
         insert: &mut pb::InsertStmt,
@@ -36,7 +40,8 @@ impl MaskRewriter<'_> {
             columns = relation.columns.iter().map(|column| column.name.clone()).collect();
         }
 
-        // An upsert is guarded only if its conflict keys are known. They show whether a row is new.
+        // An upsert may send a mask for an existing row, so only its new rows may fail. The guard
+        // tells them apart by the conflict keys. If those are unknown, no guard is added.
         let mut keys = Vec::new();
         if let Some(conflict) = insert.on_conflict_clause.as_deref() {
             let Some(known_keys) = conflict_keys(conflict) else { return };
@@ -46,10 +51,11 @@ impl MaskRewriter<'_> {
         let source = insert.select_stmt.as_deref_mut().and_then(|source| source.node.as_mut());
         let Some(NodeEnum::SelectStmt(select)) = source else { return };
         Self::replace_one_cell_per_row(select, |cells| {
+            // A row for which this closure returns `None` stays as it is.
             let (index, sql, values) =
                 build_mask_row_insert_guard(relation, masked, &columns, &keys, cells)?;
-            let values: Vec<&Node> = values.iter().collect();
-            let guard = fill_placeholders(&sql, &values)?;
+            let value_refs: Vec<&Node> = values.iter().collect();
+            let guard = fill_placeholders(&sql, &value_refs)?;
             self.is_changed = true;
             Some((index, guard))
         });
@@ -122,9 +128,12 @@ fn may_equal_mask(text: &str, mask: &str) -> bool {
         || (is_date && (text.contains("1900") || text.contains("1899")))
 }
 
-/// Builds the check for a row that may consist of masks. Returns the index of the cell to replace,
-/// the SQL that replaces it, and the values of its placeholders. `keys` are the conflict keys of an
-/// upsert.
+/// Builds a guard for one inserted row: an SQL expression that raises an error if the row would
+/// store a mask, such as `***`, as data. Otherwise it yields the value of the cell it replaces.
+///
+/// `cells` are the row's values for `columns`, and `keys` are the conflict keys of an upsert.
+/// Returns the index of the cell to replace, the guard's SQL, and the expressions for the `$n`
+/// placeholders in that SQL. Returns `None` if no cell can be a mask or the row lacks a key.
 fn build_mask_row_insert_guard(
     relation: &Relation,
     masked: &BTreeMap<String, ColumnMask>,
@@ -132,21 +141,24 @@ fn build_mask_row_insert_guard(
     keys: &[String],
     cells: &[Node],
 ) -> Option<(usize, String, Vec<Node>)> {
-    // The row is suspect if any cell equals its mask. The first tested cell carries the guard.
+    // The guard fails if all `conditions` hold. The first is that some cell equals its mask. One
+    // guard checks the whole row, so it replaces only the first tested cell.
     let mut placeholder_values = Vec::new();
     let tests = build_cell_mask_tests(relation, masked, columns, cells, &mut placeholder_values);
     let guarded_cell = tests.first()?;
     let comparisons: Vec<&str> = tests.iter().map(|test| test.equals_mask_sql.as_str()).collect();
     let mut conditions = vec![format!("({})", comparisons.join(" OR "))];
 
-    // The other conditions query the relation. A subquery on a view would not be masked.
+    // The other conditions query the relation. They are left out for a view, because that subquery
+    // would read the view without masking.
     let is_table = relation.definition.is_none();
     if is_table {
-        // The table must have a row. A constant mask does not read its column, so any row counts.
+        // A client cannot have read a mask from an empty table, so the table must have a row.
         let target = aliased_target_sql(relation);
         conditions.push(format!("EXISTS (SELECT FROM {target}{})", always_true_where(relation)));
 
-        // An upsert fails only for a new row, provided that its keys may be compared.
+        // An upsert fails only if it would add a new row. That test compares real key values, so it
+        // is left out if a key is masked.
         let has_masked_key = keys.iter().any(|key| masked.contains_key(key));
         if !keys.is_empty() && !has_masked_key {
             let is_new = is_new_row_sql(relation, keys, columns, cells, &mut placeholder_values)?;
@@ -167,8 +179,12 @@ struct CellMaskTest {
     equals_mask_sql: String,
 }
 
-/// Returns a test for each cell of a new row that may be a mask. `cells` are the row's values for
-/// `columns`. The values of the tests' placeholders are appended to `placeholder_values`.
+/// Returns an SQL comparison for each cell of an inserted row that may hold its column's mask text,
+/// such as `***`, instead of real data. `cells` are the row's values for `columns`, and `masked`
+/// holds the masking rule of each masked column.
+///
+/// The SQL refers to a cell through a `$n` placeholder. The cell's expression is appended to
+/// `placeholder_values`, from which the caller fills the placeholders in.
 fn build_cell_mask_tests(
     relation: &Relation,
     masked: &BTreeMap<String, ColumnMask>,
@@ -189,7 +205,8 @@ fn build_cell_mask_tests(
             keeps_on_null: false,
         };
 
-        // Only a redaction that cannot be a real value is recognizable in a new row.
+        // A new row has no old value to compute a mask from, so only the fixed text of a redaction
+        // can be recognized. A mask such as 0 is skipped, because the client may mean that value.
         if mask.kind != MaskKind::Redact || assignment.could_mask_be_real_value() {
             continue;
         }
@@ -228,9 +245,11 @@ fn aliased_target_sql(relation: &Relation) -> String {
     format!("{}.{} AS writ_kept", quote_ident(&relation.schema), quote_ident(&relation.name))
 }
 
-/// Returns the condition that no row has the `keys` of an upsert's row, or `None` if that row lacks
-/// a key. `cells` are the row's values for `columns`. The values of the condition's placeholders
-/// are appended to `placeholder_values`.
+/// Returns an SQL condition that is true if an upsert would insert its row rather than update one,
+/// because no existing row has the same conflict `keys`. Returns `None` if the row lacks a key.
+///
+/// `cells` are the row's values for `columns`. The SQL refers to them through `$n` placeholders,
+/// whose expressions are appended to `placeholder_values`.
 fn is_new_row_sql(
     relation: &Relation,
     keys: &[String],
@@ -251,11 +270,12 @@ fn is_new_row_sql(
         let type_name = strip_type_modifier(&column.type_name);
         let name = quote_ident(key);
         proposed_keys.push(format!("(${placeholder})::{type_name} AS {name}"));
+        // `writ_kept` is the alias that `aliased_target_sql` gives to the existing rows.
         equalities.push(format!("writ_kept.{name} = {NEW_VALUES_ALIAS}.{name}"));
     }
 
-    // The client's expressions go into a subquery without LATERAL, which cannot see the table
-    // beside it (E7).
+    // The table is read without masks here, so the client's expressions must not be able to refer
+    // to it (E7). They go into a subquery without LATERAL, which cannot see the table beside it.
     Some(format!(
         "NOT EXISTS (SELECT FROM (SELECT {}) AS {NEW_VALUES_ALIAS}, {} WHERE {})",
         proposed_keys.join(", "),

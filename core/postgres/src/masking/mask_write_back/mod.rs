@@ -245,8 +245,12 @@ impl MaskRewriter<'_> {
         self.guard_masked_assignments(targets, &assignments, &entry.alias, extent);
     }
 
-    /// Replaces the value of each assignment with a guard, which is an expression that checks the
-    /// value for the mask. `targets` is the SET list, and `alias` names the row that is updated.
+    /// Protects masked columns from a write-back, in which a client saves the mask that it was
+    /// shown, such as `***`, over the real value.
+    ///
+    /// The value of each of the `assignments` in the SET list `targets` is replaced with a guard:
+    /// an SQL expression that keeps the old value, or fails, if the new value equals the mask.
+    /// `alias` names the updated row, and `extent` says how much of that row the SET list assigns.
     fn guard_masked_assignments(
         &mut self,
         targets: &mut [Node],
@@ -261,12 +265,16 @@ impl MaskRewriter<'_> {
         }
         let values: Vec<&Node> = owned_values.iter().collect();
 
-        // The guards of each `(a, b) = (SELECT …)`, by its first target and then by column number.
+        // The columns of `(a, b) = (SELECT …)` share one subquery, so their guards are collected
+        // and applied together after the loop. The keys are the position of `a` in the SET list,
+        // and then the column's number within the parentheses.
         let mut row_guards: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
         for (number, assignment) in assignments.iter().enumerate() {
             let Some(guard) = guarded_value_sql(assignments, number, alias, extent) else {
                 continue;
             };
+            // A guard mentions the value several times. `site` says whether that is safe, or the
+            // value must be evaluated only once.
             match assignment.site {
                 EvaluationSite::Anywhere => {
                     self.replace_assigned_value(targets, assignment.index, &guard, &values)
@@ -382,11 +390,16 @@ impl MaskRewriter<'_> {
         }
     }
 
-    /// Returns the first masked column, as `relation.column`, that `value` may read from a relation
-    /// other than the write's target.
+    /// Detects an assignment such as `UPDATE t SET a = s.ssn FROM s`, which would store masks
+    /// because the user sees `s.ssn` only masked.
+    ///
+    /// Returns the first masked column, as `relation.column`, that the assigned `value` may read
+    /// from a FROM item (entry) other than the written table.
     fn find_copied_mask(&self, value: &Node, resolver: &NameResolver<'_>) -> Option<String> {
         let masks = self.masks?;
         let level = resolver.levels.last()?;
+        // Collect the column references in `value`, each as its dot-separated parts. The visitor
+        // needs a mutable tree, so it gets a copy.
         let mut references = ColumnRefCollector::default();
         references.node(&mut value.clone());
 
@@ -456,8 +469,11 @@ fn assigned_value_at(targets: &[Node], at: usize) -> Option<Node> {
     }
 }
 
-/// Lists the assignments that may write a mask back. Replaces `COALESCE(value, column)` with
-/// `value` in `targets`.
+/// Returns the assignments in the SET list `targets` that may store a column's mask, such as `***`,
+/// over its real value. The caller wraps each in a guard, an expression that compares the value
+/// with the mask. `entry` is the FROM item of the written `relation`.
+///
+/// As a side effect, `COALESCE(value, column)` is replaced with `value` in `targets`.
 fn masked_assignments<'m>(
     targets: &mut [Node],
     relation: &'m Relation,
@@ -501,6 +517,7 @@ fn masked_assignments<'m>(
         };
 
         let assignment = MaskedAssignment { index, column, mask, site, relation, keeps_on_null };
+        // A literal that visibly differs from the mask needs no guard.
         if !assignment.differs_from_mask(value) {
             assignments.push(assignment);
         }
@@ -545,8 +562,12 @@ fn guarded_value_sql(
     Some(format!("CASE WHEN {value} IS NULL THEN {name} ELSE {otherwise} END"))
 }
 
-/// Returns the expression that checks the value of `assignments[number]` for the mask, or `None` if
-/// it needs no check. `alias` names the row that is updated.
+/// Returns the SQL that replaces the value of `assignments[number]` to prevent a write-back, in
+/// which a client saves the mask that it was shown over the real value. Returns `None` if the value
+/// needs no check. `alias` names the updated row.
+///
+/// A mask such as `***` is never real data, but a mask such as 0 or NULL may be. In that case
+/// `extent`, which says how much of the row the statement assigns, suggests the client's intent.
 fn write_back_guard_sql(
     assignments: &[MaskedAssignment<'_>],
     number: usize,
@@ -558,27 +579,29 @@ fn write_back_guard_sql(
     let equals_mask = assignment.equals_mask_sql(&uncast_value, alias);
     let value = assignment.cast_to_column_type(&uncast_value);
 
-    // A client that assigns an ordinary value, such as 0, to a single column means that value.
-    let is_ordinary_value = assignment.could_mask_be_real_value();
-    if is_ordinary_value && extent == SetListExtent::OneColumn {
+    // A client that sets just one column to a value such as 0 means that value.
+    let mask_may_be_real_data = assignment.could_mask_be_real_value();
+    if mask_may_be_real_data && extent == SetListExtent::OneColumn {
         return None;
     }
 
-    // A constant mask must not name its column, so the statement fails instead of keeping it.
+    // Keeping the old value would read the column, and SQL for a constant mask must never do that.
+    // So the statement fails instead.
     if mask_expressions::is_constant(assignment.mask) {
         return Some(raise_if_sql(&equals_mask, MASK_OVERWRITE_ERROR, &value));
     }
 
-    // If a value that equals the mask can only be a write-back, the column keeps its value.
+    // The value is a write-back if the mask cannot be real data, or if the client saves the whole
+    // row. The column then keeps its old value.
     let column = format!("{}.{}", quote_ident(alias), quote_ident(&assignment.column.name));
-    if !is_ordinary_value || extent == SetListExtent::WholeRow {
+    if !mask_may_be_real_data || extent == SetListExtent::WholeRow {
         return Some(format!("CASE WHEN {equals_mask} THEN {column} ELSE {value} END"));
     }
 
     // Otherwise the intent is unknown. The column keeps its value if another column gets its mask
     // too, and the statement fails if none does.
     let mut evidence = other_mask_tests(assignments, number, assignment, alias);
-    // NULL replaces NULL, so the intent does not matter.
+    // If both the value and the mask are NULL, the column keeps its value without an error.
     evidence.push(format!("{value} IS NULL"));
 
     let has_evidence = evidence.join(" OR ");
@@ -620,8 +643,12 @@ fn raise_if_sql(condition: &str, marker: &str, value: &str) -> String {
     )
 }
 
-/// Wraps the subquery of `(a, b) = (SELECT …)` in the guards, and returns it with its column count.
-/// `guards` holds SQL by column number, and `values` fill the placeholders in that SQL.
+/// Adds guards to `SET (a, b) = (SELECT …)`, of which `target` is the first column. A guard is an
+/// SQL expression that keeps a mask from being stored over a real value. `guards` holds them by
+/// column number, and `values` fill their `$n` placeholders.
+///
+/// Returns the new right side, `(SELECT guard1, guard2 FROM (SELECT …) AS alias (c1, c2))`, and its
+/// column count. Returns `None` if it cannot be built.
 fn guarded_row_source(
     target: &Node,
     guards: &BTreeMap<i32, String>,

@@ -77,8 +77,12 @@ impl Candidate {
     }
 }
 
-/// Omits the assignments that would leave a masked column unchanged, and guards the others.
-/// `targets` is the SET list of the write, and `with` is its WITH clause.
+/// Keeps an UPDATE from saving the masks that the client was shown, such as `***`, over real
+/// values.
+///
+/// An assignment that is known to leave a masked column unchanged is removed from the SET list
+/// `targets`. The others get a guard, which compares the value with the mask at run time. `entry`
+/// is the FROM item of the written `relation`, and `with` is the statement's WITH clause.
 pub(crate) fn omit_mask_assignments(
     rewriter: &mut MaskRewriter<'_>,
     targets: &mut Vec<Node>,
@@ -88,11 +92,14 @@ pub(crate) fn omit_mask_assignments(
     with: &mut Option<pb::WithClause>,
     resolver: &NameResolver<'_>,
 ) {
+    // A self-assignment is `SET a = a`. A candidate assigns a literal or parameter that may be the
+    // column's mask.
     let (self_assignments, candidates) =
         find_omittable_assignments(rewriter, targets, relation, entry, masked, resolver);
     rewriter.guard_set_list_write_back(targets, relation, entry, masked, resolver);
 
-    // Self-assignments are always omitted. A candidate is omitted if it counts as a mask.
+    // Self-assignments are always omitted. A candidate such as 0 may be real data, so its omission
+    // depends on how much of the row is assigned.
     let extent = SetListExtent::from_set_list(resolver.catalog, targets, relation);
     let omissions = decide_omissions(candidates, extent);
     rewriter.write_backs.extend(omissions.write_backs);
@@ -112,16 +119,25 @@ pub(crate) fn omit_mask_assignments(
         }
     }
 
-    // PostgreSQL rejects an empty SET list, and a parameter that the statement does not mention.
-    let is_valid = !targets.is_empty()
-        && add_cte_for_unused_parameters(&omissions.unused_parameters, with).is_some();
-    if !is_valid {
-        rewriter.refuse_rewrite("the statement only assigns masks, so it would change nothing");
+    // PostgreSQL rejects an empty SET list. It also rejects a parameter that the statement does not
+    // mention, so the parameters of the omitted assignments move into an unused CTE.
+    const NOTHING_TO_CHANGE: &str = "the statement only assigns masks, so it would change nothing";
+    if targets.is_empty() {
+        rewriter.refuse_rewrite(NOTHING_TO_CHANGE);
+        return;
+    }
+    let added_cte = add_cte_for_unused_parameters(&omissions.unused_parameters, with);
+    if added_cte.is_none() {
+        rewriter.refuse_rewrite(NOTHING_TO_CHANGE);
     }
 }
 
-/// Searches a SET list for assignments to masked columns. Returns the indexes of those that assign
-/// a column to itself, and the candidates whose value may be the column's constant mask.
+/// Finds the assignments to masked columns that may be removed from the SET list `targets`, because
+/// the client only sends back what it was shown.
+///
+/// Returns the indexes of the self-assignments (`SET a = a`), and the candidates: assignments of a
+/// literal or parameter that may equal the column's constant mask, such as `***`. Values of the
+/// form `COALESCE(value, column)` are rewritten in place.
 fn find_omittable_assignments(
     rewriter: &mut MaskRewriter<'_>,
     targets: &mut [Node],
@@ -149,7 +165,9 @@ fn find_omittable_assignments(
                 prepare_omission_candidate(rewriter, index, column, mask, value, entry, resolver);
             let Some(candidate) = candidate else { continue };
             if candidate.is_unchanged && candidate.is_coalesce_update() {
-                // It is omitted later, and must not make another value look like a mask.
+                // The caller removes this assignment, but first builds the run-time checks of the
+                // others. Those count a mask in another column as evidence, so this value is
+                // replaced with DEFAULT, which they ignore.
                 value.node = Some(NodeEnum::SetToDefault(Box::default()));
             }
             candidates.push(candidate);
@@ -210,9 +228,12 @@ impl Omissions {
     }
 }
 
-/// Examines the assignment of `value` to a column with a constant mask. `index` is its position in
-/// the SET list. Returns `None` unless the value is a literal or a parameter, possibly inside
-/// `COALESCE(value, column)`.
+/// Checks whether `SET column = value` may just send back the column's constant mask, such as
+/// `***`. Such an assignment is a candidate for removal from the SET list, where it has the
+/// position `index`.
+///
+/// Returns `None` unless the value is a literal or a parameter, possibly inside `COALESCE(value,
+/// column)`. That form is rewritten in place, or else the statement is refused.
 fn prepare_omission_candidate(
     rewriter: &mut MaskRewriter<'_>,
     index: usize,
@@ -222,18 +243,20 @@ fn prepare_omission_candidate(
     entry: &RangeEntry,
     resolver: &NameResolver<'_>,
 ) -> Option<Candidate> {
-    // The rewrite must not name the column, so the mask takes its place in COALESCE.
+    // Clients write `COALESCE(value, column)` to keep the column if the value is NULL. The
+    // rewritten SQL must not read a column with a constant mask, so this becomes `COALESCE(value,
+    // mask)`.
     let coalesced = coalesced_value(value, &column.name, entry).cloned();
     let keeps_on_null = coalesced.is_some();
     if let Some(first_argument) = coalesced {
-        let Some(guarded) = coalesce_with_mask(first_argument, column, mask) else {
+        let Some(without_column) = coalesce_with_mask(first_argument, column, mask) else {
             rewriter.refuse_rewrite(format!(
                 "COALESCE cannot keep the value of the masked column {}; assign the column only when it changes",
                 column.name
             ));
             return None;
         };
-        value.node = Some(guarded);
+        value.node = Some(without_column);
         rewriter.is_changed = true;
     }
 
@@ -245,6 +268,8 @@ fn prepare_omission_candidate(
         _ => return None,
     };
 
+    // `write_back` describes how to recognize the mask. `is_unchanged` is true if the given value
+    // is already known to be the mask, or a NULL that keeps the column.
     let write_back = omittable_write_back(given, column, mask, keeps_on_null)?;
     let is_unchanged =
         leaves_column_unchanged(given, &write_back, &resolver.names.hints.parameters);
@@ -271,8 +296,11 @@ fn leaves_column_unchanged(
     }
 }
 
-/// Describes the assignment of the literal or parameter `given` to a column with a constant mask.
-/// `keeps_on_null` is true if the client wrote `COALESCE(given, column)`.
+/// Returns what is needed to recognize a write-back, in which a client saves the constant mask that
+/// it was shown, such as `***`, over the real value of `column`.
+///
+/// `given` is the assigned literal or parameter. `keeps_on_null` is true if the client wrote
+/// `COALESCE(given, column)`. Returns `None` only for an invalid parameter number.
 fn omittable_write_back(
     given: &Node,
     column: &Column,
@@ -288,7 +316,8 @@ fn omittable_write_back(
         _ => None,
     };
 
-    // A mask without text is NULL, which is an ordinary value.
+    // A mask is an ordinary value if a client could mean it as data, such as 0. That includes NULL,
+    // which is the mask that has no text.
     let is_ordinary_value = mask_text.as_deref().is_none_or(mask_expressions::could_be_real_value);
     let is_text = mask_expressions::is_text(&column.type_name);
     Some(MaskWriteBack {
@@ -348,8 +377,12 @@ pub(crate) fn single_values_row(query: Option<&Node>) -> Option<&[Node]> {
     }
 }
 
-/// Replaces `excluded.column` in the SET list of an upsert with the proposed value, if the column's
-/// mask is a constant. `columns` are those of the INSERT, and `row` holds its values.
+/// Rewrites `SET column = excluded.column` in an upsert to assign the inserted value directly, if
+/// the column's mask is a constant such as `***`.
+///
+/// A client may send that mask back, and it must not overwrite the real value. The assignment can
+/// be omitted only if it has a literal or parameter, and not if it has `excluded`. `targets`
+/// is the SET list, and `row` holds the INSERT's values for `columns`.
 pub(crate) fn inline_excluded_values(
     rewriter: &mut MaskRewriter<'_>,
     targets: &mut [Node],
