@@ -216,7 +216,10 @@ impl QueryRunner {
         Ok(self.caller_gate(user).await?.scripts().is_script(&statement.sql, now))
     }
 
-    /// Requests or runs a script, and relays its progress. Returns the last update.
+    /// Serves a multi-statement script from the web console, and relays its progress over `call`.
+    ///
+    /// A script without an approval only requests one. With an approval, it runs. Returns the final
+    /// update, such as a result or an error, which the caller must send.
     async fn relay_script(
         &self,
         call: &mut RelayCall,
@@ -238,7 +241,8 @@ impl QueryRunner {
             loop {
                 let update = tokio::select! {
                     update = incoming.recv() => update,
-                    // Any further message on the call, or its end, stops the script.
+                    // The console stops the script by sending any message, or by ending the call.
+                    // The loop goes on, because the job still sends its final update.
                     _ = call.jobs.message(), if !stop.is_cancelled() => {
                         stop.cancel();
                         continue;
@@ -255,6 +259,7 @@ impl QueryRunner {
             }
         };
 
+        // Run the job and the relay concurrently, until both have finished.
         let serving = Box::pin(job.serve(script));
         let (_, last_update) = tokio::join!(serving, relay);
         last_update
@@ -303,7 +308,8 @@ impl QueryRunner {
 
         let is_partial = result.has_more_rows
             || result.rows.iter().flat_map(|row| &row.values).any(|value| value.is_truncated);
-        // E10: a file that lacks rows would look complete.
+        // An exported file that lacks rows or has truncated values would look complete, so the
+        // export fails instead (E10).
         if is_export && is_partial {
             let rows = format_thousands(limits.rows as u64);
             return Err(StatementError::rejected(
@@ -344,8 +350,9 @@ impl QueryRunner {
     }
 }
 
-/// Runs a statement, and cancels it when its user asks, its time is up, or no further row of a read
-/// would be shown.
+/// Runs a console statement and collects its result. The statement is cancelled if its user asks,
+/// if its time is up, or if it only reads and the result already has all the rows that can be
+/// shown.
 async fn run_until_stopped(
     client: &mut dyn LocalClient,
     call: &mut RelayCall,
@@ -360,13 +367,15 @@ async fn run_until_stopped(
     let (progress, progress_seen) = watch::channel(Progress::default());
     let mut collector = ResultCollector::new(limits, progress);
 
-    // This future never completes. It repeats the cancel request until the statement has ended.
+    // This future waits for a reason to stop, and then repeats the cancel request. It never
+    // completes, so the `select!` below always ends with the statement's own outcome.
     let cancel = client.cancel_handle();
     let mut stop_reason = None;
     let cancelling = async {
         stop_reason = Some(call.wait_for_stop(progress_seen, is_read).await);
         loop {
-            // Most statements end by themselves just after their last row.
+            // Most statements end by themselves just after their last row, so a full result gets a
+            // moment to do that before it is cancelled.
             if stop_reason == Some(StopReason::ResultFull) {
                 tokio::time::sleep(CANCEL_RETRY_INTERVAL).await;
             }
@@ -379,6 +388,7 @@ async fn run_until_stopped(
         outcome = run_with_approval(client, sql, rows_max, &mut collector) => outcome,
         never = cancelling => never,
     };
+    // The error may come from our own cancel request, so `stop_reason` decides what is shown.
     match outcome {
         Ok(command) => Ok(v1::QueryResult { command, ..collector.result }),
         Err(error) => outcome_after_error(error, stop_reason, collector.result),

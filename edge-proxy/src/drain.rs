@@ -78,6 +78,9 @@ impl DrainController {
     }
 
     /// Applies a drain or resume order from the control plane.
+    ///
+    /// Draining takes the edge out of service: it refuses new sessions, and asks the open ones to
+    /// end within `ends_in_ms`. An order with `draining` false resumes service.
     pub fn apply_drain_or_resume(self: &Arc<Self>, command: v1::Drain) {
         let v1::Drain { draining, ends_in_ms, ordered_by, reason } = command;
 

@@ -152,8 +152,10 @@ impl ResourceLimiter {
         }
     }
 
-    /// Counts a new session of `principal`. Fails if the principal is at its session limit or the
-    /// buffer budget is exhausted.
+    /// Counts a new session of `principal` against its limit, until the returned slot is dropped.
+    ///
+    /// Fails if the principal is at its session limit, or if the memory for session buffers is used
+    /// up. The error has the limit that was reached, and the refusal for the client.
     pub fn acquire_session_slot(
         &self,
         principal: &PrincipalId,
@@ -163,13 +165,13 @@ impl ResourceLimiter {
         }
 
         // Agents have their own limits. For both limits, 0 means unlimited.
-        let (max, statements_per_second) = match principal.kind() {
+        let (sessions_max, statements_per_second) = match principal.kind() {
             PrincipalKind::Agent => {
                 (self.config.sessions_per_agent_max, self.config.statements_per_second_of_agents)
             }
             PrincipalKind::User | PrincipalKind::Service => {
-                let max = self.config.sessions_per_principal_max.unwrap_or(0);
-                (max, self.config.statements_per_second)
+                let sessions_max = self.config.sessions_per_principal_max.unwrap_or(0);
+                (sessions_max, self.config.statements_per_second)
             }
         };
 
@@ -189,10 +191,12 @@ impl ResourceLimiter {
         });
 
         // The count only increases while the map is locked, so this check cannot race.
-        if max > 0 && counters.sessions.load(Ordering::Relaxed) >= max {
+        if sessions_max > 0 && counters.sessions.load(Ordering::Relaxed) >= sessions_max {
             let refused = ClientRefusal::new(
                 TOO_MANY_CONNECTIONS,
-                format!("{principal} has reached its limit of {max} sessions on this edge"),
+                format!(
+                    "{principal} has reached its limit of {sessions_max} sessions on this edge"
+                ),
                 "close unused sessions, or use a connection pool in the application",
             );
             return Err((LimitKind::PrincipalSessions, refused));
@@ -202,9 +206,11 @@ impl ResourceLimiter {
         Ok(SessionSlot(Arc::clone(counters), None))
     }
 
-    /// Counts a session against its database, which can have `available` sessions. Unless a limit
-    /// is configured, one principal gets three quarters of them, so that a DBA can still connect
-    /// when an application leaks connections.
+    /// Counts a session of `principal` against `database`, which allows `available` sessions in
+    /// all. `slot` is the session's place among all of the principal's sessions.
+    ///
+    /// Unless a limit is configured, one principal gets at most three quarters of the database's
+    /// sessions, so that a DBA can still connect when an application leaks connections.
     pub fn reserve_database_session_slot(
         &self,
         slot: &mut SessionSlot,

@@ -201,7 +201,11 @@ impl DisclosureCollector {
         }
     }
 
-    /// Writes one record for each watched column that has disclosures which are not recorded yet.
+    /// Writes to the audit log which sensitive values the client has received since the last call,
+    /// with one record for each watched column of the current statement that has any.
+    ///
+    /// `digests` are hashes of the values that were sent. `possible` is set if the client may have
+    /// received further values that could not be identified.
     pub(crate) fn write_records(
         &mut self,
         recorder: &mut StatementRecorder,

@@ -104,8 +104,11 @@ pub struct DisclosureScope {
 }
 
 impl DisclosureScope {
-    /// Finds the indexed columns of a database, as `actor` sees them under `masks`. Returns `None`
-    /// if the principal is not indexed, or if the database has no indexed column.
+    /// Finds the columns whose values must be logged in the disclosure index when `actor` reads
+    /// them. That index records which sensitive values each principal has received unmasked.
+    ///
+    /// The configuration selects the principals and the sensitivity tags to index. Returns `None`
+    /// if it does not cover this principal, or any tag in `sensitive`.
     #[must_use]
     pub fn new(
         config: &EdgeConfig,
@@ -149,10 +152,13 @@ impl DisclosureScope {
         Some(scope)
     }
 
-    /// Returns the plan for a statement, or `None` if it cannot reveal an indexed value.
+    /// Returns the sensitive columns to watch in a statement's reply, so that the values which the
+    /// client receives can be logged. Returns `None` if it can reveal none. `facts` describe what
+    /// the statement reads and writes.
     ///
-    /// `relatives_of` returns the relations that share rows with a relation, including itself.
-    /// `flow_of` is called only for watched columns that the statement reads.
+    /// `relatives_of` returns a relation with its parents, partitions and children, which share its
+    /// rows. `flow_of` tells whether a column's values are returned, computed with or stored. It is
+    /// called only for watched columns that the statement reads.
     pub fn plan<'c>(
         &self,
         facts: &StatementFacts,
@@ -166,10 +172,12 @@ impl DisclosureScope {
             return None;
         }
 
-        // A statement can reveal columns that its facts do not list.
-        let mut columns = self.unknown_columns(facts, masks);
+        // A statement that is not fully analysed can reveal columns that its facts do not list.
+        // Each sensitivity tag then gets one entry that stands for all its columns.
+        let mut watched = self.unknown_columns(facts, masks);
 
-        // It can also reveal the unmasked, indexed columns of the relations that it uses.
+        // Add the sensitive columns that the user sees unmasked and that the statement can reveal.
+        // `relations_to_examine` also fills `tables` with the OIDs of the statement's tables.
         let mut tables = BTreeSet::new();
         if !self.unmasked.is_empty() {
             for relation in relations_to_examine(facts, catalog, &mut tables) {
@@ -178,17 +186,17 @@ impl DisclosureScope {
                     if let Some(tag) = self.unmasked_tag(&relatives, &column.name, masks)
                         && let Some(flow) = column_flow(facts, relation, column, &mut flow_of)
                     {
-                        columns.push(self.watch_column(relation, column, tag, flow));
+                        watched.push(self.watch_column(relation, column, tag, flow));
                     }
                 }
             }
         }
 
-        if columns.is_empty() {
+        if watched.is_empty() {
             return None;
         }
         let key = Arc::clone(&self.key);
-        Some(Arc::new(DisclosurePlan { key, columns, tables }))
+        Some(Arc::new(DisclosurePlan { key, columns: watched, tables }))
     }
 
     /// Returns the indexed tag of a column that no relative masks.

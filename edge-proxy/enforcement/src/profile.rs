@@ -19,8 +19,11 @@ const RECORDED_TEXT_BYTES_MAX: usize = 1024 * 1024;
 /// Returns the tags of a column. Records use the last one.
 pub type ColumnTags<'a> = &'a dyn Fn(&ColumnRef) -> &'a [Tag];
 
-/// Returns the profile of a statement, without its text. `is_masked` is true if the client gets
-/// masks in place of values.
+/// Builds a statement's profile: the part of its audit record that says what it reads and writes,
+/// and what policy decided. The SQL text is left redacted, for the caller to fill in.
+///
+/// `is_masked` is true if the client gets placeholders in place of sensitive values. `is_rewritten`
+/// is true if the database gets other SQL than the client sent.
 #[must_use]
 pub fn new_statement_profile(
     facts: &StatementFacts,
@@ -112,9 +115,11 @@ pub fn statement_text_for_record(
     TextValue::Clear(String::from_utf8_lossy(text).into_owned())
 }
 
-/// Encodes the facts and the other inputs that rules read. Inputs that no rule reads are omitted,
-/// because they would differ for every execution. `redact` removes values from the detail of an
-/// opaque reason.
+/// Encodes, for the audit log, the inputs that policy had when it decided a statement: the
+/// statement's `facts` (what it reads, writes and calls) and the relevant parts of `context`.
+///
+/// The facts also list the "opaque" parts of the statement, which are those that Writ could not
+/// analyze. `redact` removes literal values from the description of such a part.
 pub fn encode_decision_inputs(
     facts: &StatementFacts,
     tags_of: ColumnTags<'_>,
@@ -126,12 +131,14 @@ pub fn encode_decision_inputs(
         |relation: &RelationUse, column: &String| tags_of(&column_ref(relation, column)).to_vec();
     let mut recorded = RecordedFacts::new(facts, column_tags);
 
-    // Facts are shared by statements with different values, so they must contain none.
+    // Statements that differ only in their values share this encoding, so it must not quote a value
+    // of any one of them.
     for part in &mut recorded.opaque {
         part.detail = redact(&part.detail);
     }
 
-    // The time and the usage are recorded only if a rule reads them.
+    // The time and the usage counters differ for every execution, so they are recorded only if a
+    // policy rule reads them.
     let time = policies.depends_on_time().then_some(context.now);
     let usage = policies.needs_usage_counters().then_some(context.usage);
     Arc::new(EncodedInputs::new(&recorded, |facts| DecisionInputs {

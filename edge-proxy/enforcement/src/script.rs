@@ -109,8 +109,11 @@ impl MergedHolds {
     }
 }
 
-/// Checks a script, and builds its approval request. `is_transaction` is true if the script is to
-/// run as one transaction. The error has the SQLSTATE `02000` if nothing in it needs an approval.
+/// Checks a script (several statements that are approved together) without running it, and builds
+/// the request for its approval. `is_transaction` is true if it is to run as one transaction.
+///
+/// Fails if any statement would be refused. Also fails, with the SQLSTATE `02000`, if no statement
+/// needs an approval.
 pub fn plan_script<P: ScriptPlanner>(
     planner: &mut P,
     sql: &str,
@@ -123,11 +126,14 @@ pub fn plan_script<P: ScriptPlanner>(
         return Err(refusal);
     }
 
-    // Each statement is decided without being run. None may be refused, and one must be held.
+    // Ask policy about each statement. The edge sends its own BEGIN and COMMIT around a
+    // transaction, so a pair that encloses the script is dropped.
     let mut previews = preview_statements(planner, sql, now)?;
     if is_transaction {
         remove_begin_and_commit(&mut previews);
     }
+    // Policy "holds" a statement that needs an approval. The terms of all such holds are merged, so
+    // there are no terms if nothing is held.
     let holds = check_statements(planner, &previews, is_transaction, now)?;
     let Some(terms) = holds.terms else {
         let reason = "nothing in the script needs an approval";
@@ -135,6 +141,7 @@ pub fn plan_script<P: ScriptPlanner>(
         return Err(DiagnosticMessage::error(sqlstate::NO_DATA, reason, hint));
     };
 
+    // The digest ties the approval to the current definitions of the objects that the script uses.
     let statements = plan_statements(planner, &previews, now);
     let script = Script {
         statements: u32::try_from(statements.len()).unwrap_or(u32::MAX),
@@ -249,8 +256,11 @@ fn remove_begin_and_commit<D: EngineDecision>(previews: &mut Vec<StatementPrevie
     }
 }
 
-/// Returns the merged holds of a script's statements. Fails at the first statement that policy
-/// would refuse, or that a script cannot contain.
+/// Checks that every statement of a script could run, given the policy decisions in `previews`.
+///
+/// Returns the combined approval requirements of the statements that policy "holds" (allows only
+/// after an approval). Fails at the first statement that policy denies, or that a script cannot
+/// contain.
 fn check_statements<P: ScriptPlanner>(
     planner: &P,
     previews: &[StatementPreview<P::Decision>],
@@ -258,7 +268,7 @@ fn check_statements<P: ScriptPlanner>(
     now: Timestamp,
 ) -> Result<MergedHolds, DiagnosticMessage> {
     let mut holds = MergedHolds::default();
-    let mut has_new_objects = false;
+    let mut follows_ddl = false;
 
     for (number, preview) in (1..).zip(previews) {
         let refusal = |problem: &str, hint: &str| {
@@ -266,20 +276,22 @@ fn check_statements<P: ScriptPlanner>(
             DiagnosticMessage::error(sqlstate::REFUSED, message, hint)
         };
 
-        // A denied statement may name an object that an earlier one creates. It is therefore
-        // decided again as if its objects existed.
+        // Nothing has run yet, so a statement may have been denied only because it names an object
+        // that earlier DDL in the script creates. After DDL, a denied statement is therefore
+        // decided again as if its unknown objects existed.
         let decision = &preview.decision;
-        let policy = if has_new_objects && decision.is_denied() {
+        let policy_decision = if follows_ddl && decision.is_denied() {
             planner.decide_as_if_defined(decision, now)
         } else {
             Decision::clone(&decision.policy)
         };
 
-        match &policy.verdict {
+        match &policy_decision.verdict {
             Verdict::Allow => {}
-            Verdict::Hold(terms) => holds.add(terms, &policy),
+            Verdict::Hold(terms) => holds.add(terms, &policy_decision),
             Verdict::Deny(denial) => {
-                let rules: Vec<&str> = policy.rules.iter().map(|rule| rule.as_str()).collect();
+                let rules: Vec<&str> =
+                    policy_decision.rules.iter().map(|rule| rule.as_str()).collect();
                 let problem = if rules.is_empty() {
                     format!("would be refused: {}", denial.reason)
                 } else {
@@ -293,7 +305,7 @@ fn check_statements<P: ScriptPlanner>(
         if let Some((problem, hint)) = find_obstacle(preview, is_transaction) {
             return Err(refusal(problem, hint));
         }
-        has_new_objects |= is_ddl(&decision.facts);
+        follows_ddl |= is_ddl(&decision.facts);
     }
     Ok(holds)
 }
@@ -311,8 +323,11 @@ fn is_ddl(facts: &StatementFacts) -> bool {
     [K::Create, K::Alter, K::AlterNew, K::Drop].iter().any(|it| facts.kinds.contains(it))
 }
 
-/// Returns the problem and a hint if a script cannot contain a statement, although policy does not
-/// refuse it.
+/// Checks whether a statement that policy permits is unfit for a script, which is a list of
+/// statements that are checked and approved together before any of them runs.
+///
+/// Returns `None` if the statement is fit. Otherwise returns the problem, worded to follow
+/// "statement N of the script", and a hint for the user.
 fn find_obstacle<D: EngineDecision>(
     preview: &StatementPreview<D>,
     is_transaction: bool,
@@ -331,7 +346,9 @@ fn find_obstacle<D: EngineDecision>(
         return Some(("uses a cursor, a prepared statement or COPY", hint));
     }
 
-    // DDL, maintenance and GRANT may affect name resolution, provided that they change no setting.
+    // All statements are checked in advance, each as if in a new session. A statement that changes
+    // the role or the meaning of names would invalidate the checks of later ones. DDL, maintenance
+    // and GRANT are exempt, provided that they change no setting.
     let is_exempt =
         facts.settings.is_empty() && (is_ddl(facts) || has_any_kind(&[K::Maintenance, K::Grant]));
     let changes_names = facts.session.contains(&SessionEffect::Names) && !is_exempt;
@@ -340,10 +357,12 @@ fn find_obstacle<D: EngineDecision>(
         return Some(("changes how later statements are read", hint));
     }
 
-    // In stored code, such as a function body, parameters are not bind parameters.
+    // A script has no bind values. The parameters in stored code, such as a function body, are not
+    // bind parameters, so they are allowed.
     if facts.parameters > 0 && facts.ddl.code.is_empty() {
         return Some(("has parameters", "replace them with literal values"));
     }
+    // The requester gets placeholders for masked columns, which must not be stored as real data.
     if preview.reads_masked && stores_what_it_reads(facts) {
         return Some((STORES_MASKS_PROBLEM, STORES_MASKS_HINT));
     }

@@ -102,8 +102,9 @@ async fn run_cleanup_loop(tools: &Tools) {
 
 /// Returns the routes of the MCP endpoint and of its OAuth metadata.
 fn routes(tools: &Arc<Tools>, settings: ServerSettings) -> Router {
-    // A bearer token, which a browser never sends by itself, and the check of `Origin` below defeat
-    // DNS rebinding. Any host name may therefore lead here, as behind a load balancer.
+    // A check of the host name would guard against DNS rebinding, but would break access through a
+    // load balancer. It is disabled because `authenticate` already defeats that attack: it checks
+    // `Origin`, and requires a bearer token, which a browser never sends by itself.
     let config = StreamableHttpServerConfig::default()
         .with_legacy_session_mode(false)
         .with_json_response(true)

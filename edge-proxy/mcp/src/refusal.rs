@@ -32,12 +32,15 @@ pub(crate) fn truncate_text(text: &str, chars_max: usize) -> String {
 }
 
 impl Refusal {
-    /// Creates the refusal for an error of a session or a database. `hint` may be empty.
+    /// Converts an SQL error with the SQLSTATE `state` into a refusal that an AI agent can act on.
+    /// The refusal has a short code, a suggested next step, and a flag that says whether to retry.
+    ///
+    /// `hint` is the error's own advice, and may be empty.
     #[must_use]
     pub fn from_sqlstate(state: &str, message: impl AsRef<str>, hint: impl AsRef<str>) -> Self {
         // The first two characters of a SQLSTATE are its class.
         let class = state.get(..2).unwrap_or_default();
-        let (code, usual_step) = match (state, class) {
+        let (code, default_step) = match (state, class) {
             ("42501", _) => ("refused", "ask the person you act for"),
             ("54000", _) => ("limit_reached", "ask for less"),
             ("57014", _) => {
@@ -53,13 +56,14 @@ impl Refusal {
         };
         let retry = matches!(code, "conflict" | "unavailable");
 
-        // The session's hints for these two name commands that an agent does not have.
+        // The error's own hint is preferred to the default step. The exceptions are two errors
+        // whose hints name commands that an agent does not have.
         let next_step = match (code, hint.as_ref()) {
             ("unknown_database", _) => "call databases to see the names",
             ("invalid_token", _) => {
                 "ask the person you act for to start a new delegation with `writ agent run`, or to connect this client again"
             }
-            (_, "") => usual_step,
+            (_, "") => default_step,
             (_, hint) => hint,
         };
 

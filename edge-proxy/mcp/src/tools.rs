@@ -135,7 +135,11 @@ impl Tools {
         }
     }
 
-    /// Runs a tool. A refusal that no session has recorded is recorded here.
+    /// Runs the tool that an agent has called, subject to a limit on calls per second. Returns the
+    /// tool's output, or a refusal in the form of an output.
+    ///
+    /// Database sessions write their own refusals to the audit log. A refusal by the MCP server
+    /// itself never reaches a session, so it is recorded here.
     pub(crate) async fn call(
         &self,
         caller: &Caller,
@@ -144,8 +148,8 @@ impl Tools {
     ) -> ToolOutput {
         let arguments = Arguments(arguments);
 
-        // The edge limits the rate of statements itself, so a query is counted here only if it is
-        // refused.
+        // A query is already subject to the statement rate limit of its session, so it is not
+        // counted as a call at this point.
         let call_count =
             if tool == "query" { None } else { Some(self.count_call_for_rate_limit(caller)) };
         let exceeds_rate_limit = call_count.is_some_and(|count| count > CALLS_PER_SECOND_MAX);
@@ -161,12 +165,12 @@ impl Tools {
             Ok(output) => return output,
             Err(refusal) => refusal,
         };
-        // Only the refusals by the MCP server's own rules need a record here.
         if !refusal.is_by_mcp_rule() {
             return refusal.into();
         }
 
-        // The number of records per second is bounded. The first call over the rate limit is still
+        // A flood of refused calls must not flood the audit log, so a refused query is now counted
+        // too, and recording stops at the rate limit. The first call over the limit is still
         // recorded, so that the log shows that the limit was exceeded.
         let call_count = call_count.unwrap_or_else(|| self.count_call_for_rate_limit(caller));
         if call_count <= CALLS_PER_SECOND_MAX + 1 {
@@ -257,7 +261,11 @@ impl Tools {
         }
     }
 
-    /// Proposes the statement of the template `name`. Its session decides it like any other.
+    /// Runs the tool for the template `name`. A template is a statement with parameters that was
+    /// approved in advance.
+    ///
+    /// The template is filled with the call's arguments, and the resulting SQL is submitted like
+    /// any other proposed change, so policy still checks it.
     async fn run_template(
         &self,
         caller: &Caller,
@@ -373,7 +381,8 @@ impl Tools {
         let sql = arguments.required_string("sql")?;
         let database = self.resolve_database(caller, arguments)?;
 
-        // An idle session is reused only if policy would see the same inputs for a new one.
+        // Sessions are pooled between calls. Policy rules can depend on the agent's delegation, the
+        // database and the client's address, so a session is reused only if all three match.
         let key = SessionKey {
             delegation: caller.delegation.id.clone(),
             database,
@@ -389,14 +398,16 @@ impl Tools {
             }
         };
 
-        // The database stops after the rows that a result can show, so the budget is not charged
-        // for the others.
+        // Rows count against the agent's read budget, so the database is asked for no more rows
+        // than a result can show.
         let rows_max = i32::try_from(QUERY_ROWS_MAX).unwrap_or(0);
+        // This callback would report a wait for approval, which this tool does not track.
         let ignore_hold = |_: &str| {};
         let result = connection.run(sql, rows_max, &ignore_hold).await;
 
-        // A session gives some notices only once, such as the one about a filter on a masked
-        // column. Every call needs them, so a session that has given one is not reused.
+        // Return the session to the pool, unless it has sent a notice. It sends some notices only
+        // once, such as the one about a filter on a masked column, and a later call would miss
+        // them.
         if !connection.had_notice() {
             let mut idle_sessions = self.idle_sessions.lock();
             let pool = idle_sessions.entry(key).or_default();

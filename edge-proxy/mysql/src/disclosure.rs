@@ -18,24 +18,29 @@ const DECIMAL_TYPES: [u8; 2] = [0, 246];
 const INTEGER_TYPES: [u8; 5] = [1, 2, 3, 8, 9];
 const STRING_TYPES: [u8; 8] = [15, 247, 249, 250, 251, 252, 253, 254];
 
-/// Returns the columns to watch in a statement's reply, or `None` if the statement cannot reveal an
-/// indexed value.
+/// Plans how to record which sensitive values a statement reveals to its client. The audit log
+/// indexes such disclosures for the columns in `scope`.
+///
+/// Returns the columns to watch in the reply, or `None` if the statement cannot reveal a value of
+/// an indexed column.
 pub(crate) fn plan_disclosures(
     scope: &DisclosureScope,
     analysis: &StatementAnalysis,
     request: &MysqlRequest<'_>,
 ) -> Option<Arc<DisclosurePlan>> {
     let facts = &analysis.facts;
-    // The SQL of other sessions can contain any value.
+    // A statement that shows the SQL of other sessions can reveal a value of any column.
     if analysis.shows_session_sql {
         return Some(scope.plan_for_server_data());
     }
 
     let may_store = may_store_values(facts);
-    // DDL that keeps no rows, and maintenance, name columns without copying their values.
+    // DDL that keeps no rows only names columns, and so does maintenance. Neither copies values.
     let is_definition = !facts.ddl.kinds.is_empty() && facts.rows.retention == ValueRetention::No;
     let is_maintenance = facts.kinds.contains(&StatementKind::Maintenance);
 
+    // The "flow" of a table column says where its values can go: unchanged into result columns
+    // (`direct_count`), into an expression (`is_computed`), or into storage (`is_stored`).
     let flow_of = |_: &Relation, column: &Column| match &analysis.column_flows {
         // In a simple statement, the analysis knows how each column is used.
         Some(flows) if !facts.affects_other_sessions() => {
@@ -52,7 +57,7 @@ pub(crate) fn plan_disclosures(
         },
     };
 
-    // A MySQL table shares its rows with no other relation.
+    // The planner also asks which relations share a table's rows. In MySQL, no other one does.
     let catalog = &*request.database.catalog.shared;
     scope.plan(facts, catalog, request.masks, |relation| vec![relation], flow_of)
 }
@@ -91,7 +96,10 @@ impl DisclosureReader {
         Self { plan, form, origins: Vec::new(), types: Vec::new() }
     }
 
-    /// Reads a packet that the client receives. Returns `None` if it is malformed.
+    /// Inspects one packet of a reply on its way to the client, and tells `collector` what the
+    /// packet reveals. The collector records which sensitive values the client has seen.
+    ///
+    /// `part` says what kind of packet `payload` is. Returns `None` if the packet is malformed.
     pub(crate) fn read_packet(
         &mut self,
         part: ReplyPart,
@@ -105,6 +113,7 @@ impl DisclosureReader {
                 self.types.clear();
             }
             ReplyPart::Column => {
+                // Remember which table column this is, and its type, in order to decode the rows.
                 let definition = ColumnDefinition::parse(payload)?;
                 self.origins.push(self.find_origin(&definition));
                 let type_code = definition.type_code;
@@ -122,7 +131,7 @@ impl DisclosureReader {
             ReplyPart::End { .. } if reply::warning_count(payload)? > 0 => {
                 collector.add_server_message();
             }
-            // An error does not say whether there are warnings too.
+            // An error packet has no warning count, so assume that there are warnings.
             ReplyPart::Error => collector.add_server_message(),
             ReplyPart::End { .. } | ReplyPart::Prepared { .. } => {}
         }
@@ -148,8 +157,10 @@ impl DisclosureReader {
         }
     }
 
-    /// Passes the values of a row's watched columns to `collector`. Returns `None` if the row is
-    /// malformed.
+    /// Passes the sensitive values in one result row to `collector`, which records digests of the
+    /// values that the client has seen. Returns `None` if the row is malformed.
+    ///
+    /// Values are passed as text. A value that cannot be converted to text is passed as `None`.
     fn read_row(&self, row: &[u8], collector: &mut DisclosureCollector) -> Option<()> {
         let encodings = self.types.iter().map(|(_, encoding)| *encoding);
         let ranges = reply::locate_values(row, self.form.is_binary, encodings)?;
@@ -158,11 +169,14 @@ impl DisclosureReader {
         for (position, (range, (type_code, encoding))) in columns.enumerate() {
             // A NULL has no range, and discloses no value.
             let Some(range) = range else { continue };
+            // The collector wants values only from the columns that it watches.
             if !collector.is_digested(position) {
                 continue;
             }
 
-            // A binary integer is converted to text. Identifiers are not negative.
+            // The binary protocol sends an integer as raw bytes, so convert it to digits. It is
+            // read as unsigned, because the integers of interest are identifiers, which are not
+            // negative.
             let value = row.get(range)?;
             let is_integer = INTEGER_TYPES.contains(type_code);
             let is_binary_integer = is_integer && self.form.is_binary;

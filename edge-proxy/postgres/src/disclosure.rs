@@ -22,8 +22,11 @@ const STRING_TYPES: [u32; 4] = [19, 25, 1042, 1043];
 /// `int8`, `int2`, `int4`, `numeric` and `uuid`. No setting changes their text.
 const NUMBER_TYPES: [u32; 5] = [20, 21, 23, 1700, 2950];
 
-/// Returns the plan for recording which sensitive values a statement discloses. `analysis` is that
-/// of its SQL, unless the statement runs a prepared one.
+/// Plans how to record which sensitive values a statement reveals to its client. The audit log
+/// indexes such disclosures for the columns in `scope`. Returns `None` if there is nothing to
+/// record.
+///
+/// `analysis` is that of the statement's SQL, or `None` if it runs a prepared statement.
 pub(crate) fn plan_disclosures(
     scope: &DisclosureScope,
     decision: &StatementDecision,
@@ -33,14 +36,17 @@ pub(crate) fn plan_disclosures(
     let facts = &*decision.facts;
     let catalog = request.catalog;
 
-    // Only a decision with redacted values belongs to one SQL string. Any other is shared by all
-    // SQL with the same facts, whose lineage can differ.
+    // Lineage says which table columns each result column comes from, so it is specific to one SQL
+    // string. The plan is cached with the decision, and only a decision with `redact_binds` is
+    // specific to one string too. Any other decision must do without lineage.
     let can_use_lineage = decision.redact_binds && is_traceable(facts);
     let analysis = if can_use_lineage { analysis } else { None };
 
-    // Lineage is traced on first use.
+    // Lineage is traced only if an indexed column needs it, and at most once.
     let cached_lineage = OnceCell::new();
 
+    // The "flow" of a table column says whether its values can be stored, be returned unchanged, or
+    // be used to compute a result.
     let flow_of = |relation: &Relation, column: &Column| {
         let flow = ValueFlow { is_stored: may_store_values(facts), ..ValueFlow::default() };
         // EXPLAIN returns no row of a table.
@@ -158,8 +164,11 @@ impl RowReader {
         collector.start_result(&result_columns);
     }
 
-    /// Passes the watched values in the body of a DataRow to the collector. Returns `None` if the
-    /// row is malformed.
+    /// Passes the sensitive values in `row`, the body of a DataRow message, to `collector`, which
+    /// records digests of the values that the client has seen. Returns `None` if the row is
+    /// malformed.
+    ///
+    /// Values are passed as text. A value that cannot be converted to text is passed as `None`.
     pub(crate) fn read_row(
         &self,
         row: &[u8],
@@ -174,6 +183,7 @@ impl RowReader {
             let Ok(length) = usize::try_from(signed_length) else { continue };
             let (value, after_value) = unread.split_at_checked(length)?;
             unread = after_value;
+            // The collector wants values only from the columns that it watches.
             if !collector.is_digested(position) {
                 continue;
             }

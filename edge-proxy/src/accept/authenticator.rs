@@ -51,6 +51,7 @@ impl Authenticator {
         metrics: Arc<EdgeMetrics>,
         timeout: std::time::Duration,
     ) -> Self {
+        // Unknown users get a fake SCRAM salt. This key derives it if the configuration has none.
         let mut mock_salt_key = [0; KEY_BYTES];
         random(&mut mock_salt_key);
 
@@ -117,10 +118,11 @@ impl LoginAttempt<'_> {
         Ok(verified)
     }
 
-    /// Applies login throttling, which may delay or refuse the attempt.
+    /// Delays or refuses a login attempt after too many recent failures.
     ///
-    /// Call it right before verifying a password, so that few concurrent attempts are verified before the first failures are
-    /// counted. A token cannot be guessed, so call it only for an invalid one.
+    /// For a password, call this right before verifying it, so that few concurrent guesses are
+    /// verified before the first failures are counted. A token cannot be guessed, so call this only
+    /// after one has been found invalid.
     pub(crate) async fn throttle_login(&self, kind: LoginFailureKind) -> Result<(), ClientRefusal> {
         let current_verdict = || {
             self.authenticator.throttle.lock().decide_login_attempt(
@@ -139,11 +141,12 @@ impl LoginAttempt<'_> {
             tokio::time::sleep(Duration::from_millis(THROTTLE_DELAY.0)).await;
         }
 
-        // Concurrent attempts may have reached the name's limit during the wait.
-        let time_left = match current_verdict() {
-            LoginVerdict::Refuse(time_left) => time_left,
-            // The token is known to be wrong, but a password has yet to be verified.
-            LoginVerdict::RefuseIfWrong(time_left) if is_token => time_left,
+        // Concurrent attempts may have failed during the delay, so the verdict is read again.
+        let retry_after = match current_verdict() {
+            LoginVerdict::Refuse(retry_after) => retry_after,
+            // The failures on this network may be another client's, so only a wrong credential is
+            // refused. A token is known to be wrong here, but a password has yet to be verified.
+            LoginVerdict::RefuseIfWrong(retry_after) if is_token => retry_after,
             LoginVerdict::Go | LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_) => {
                 return Ok(());
             }
@@ -153,7 +156,7 @@ impl LoginAttempt<'_> {
         Err(ClientRefusal::new(
             sqlstate::AUTHENTICATION,
             "too many logins failed from this address",
-            format!("check your credentials and try again in {} s", time_left.0.div_ceil(1_000)),
+            format!("check your credentials and try again in {} s", retry_after.0.div_ceil(1_000)),
         ))
     }
 

@@ -159,7 +159,8 @@ impl EdgeComponents {
         let latest_config = follower.config.clone();
         databases.note_control_plane_contact(*follower.last_contact.borrow());
 
-        // Apply a known removal before any client is accepted. A later removal takes the same path.
+        // This edge may already have been removed from the fleet. That is applied now, before any
+        // client is accepted. The command loop applies a later removal in the same way.
         if let Some(removal) = *follower.removed.borrow() {
             drain.handle_removal_from_fleet(removal);
         }
@@ -174,6 +175,7 @@ impl EdgeComponents {
             Arc::clone(&ports.clock),
         );
 
+        // A background task applies the control plane's commands to these components.
         let targets = CommandTargets {
             identity: self.identity.clone(),
             databases: Arc::clone(databases),

@@ -215,8 +215,10 @@ async fn start_services(
     start_accepting_clients(edge, sockets, connector, workers).await
 }
 
-/// Completes a takeover, and serves the sockets. Nothing can fail once the previous process has
-/// stopped accepting.
+/// Starts a task for each listening socket, and returns the running edge.
+///
+/// In a restart without downtime, this process first takes over from the running one, which then
+/// stops accepting clients. Nothing may fail after that, or no process would serve them.
 async fn start_accepting_clients(
     edge: EdgeComponents,
     sockets: EdgeSockets,
@@ -226,10 +228,12 @@ async fn start_accepting_clients(
     let acceptor = Arc::clone(&connector.acceptor);
     let health = Arc::new(edge.build_health_source());
     let EdgeComponents { config, drain, mut tasks, .. } = edge;
+    // Setting `stop` makes every listener stop accepting.
     let (stop, stopped) = watch::channel(false);
     let metrics_address = sockets.metrics.as_ref().and_then(|listener| listener.local_addr().ok());
 
-    // The previous process may keep its sessions, so their cancel requests are passed on to it.
+    // `offer` is present if a previous process is running. That process may keep its sessions for a
+    // while, so their cancel requests are passed on to it.
     if let Some(offer) = sockets.handover.offer {
         let predecessor = offer.complete_takeover(|| health.takeover_readiness()).await?;
         if let Some(predecessor) = predecessor {
@@ -253,7 +257,8 @@ async fn start_accepting_clients(
         tasks.spawn((port.serve)(listener, services.clone()));
     }
 
-    // Let a later process take over from this one in the same way.
+    // Let a later process take over from this one in the same way. The task sets `retired` once
+    // that has happened and no sessions remain.
     let (retired, retired_seen) = watch::channel(false);
     let takeover_server = TakeoverServer::new(
         config.name.to_string(),

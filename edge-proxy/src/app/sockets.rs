@@ -37,6 +37,9 @@ pub(super) struct Handover {
 
 impl EdgeSockets {
     /// Locks the data directory, and opens every configured socket.
+    ///
+    /// In a takeover (a restart without downtime), the lock and the sockets are inherited from the
+    /// running process. `Handover` keeps duplicates of them for the next takeover.
     pub(super) async fn open(config: &EdgeProcessConfig) -> Result<Self, StartError> {
         // In a takeover, the running edge offers its lock and its sockets to this process.
         let mut offer = if config.restart.take_over {
@@ -46,12 +49,10 @@ impl EdgeSockets {
         };
 
         // Only one process may serve from a data directory.
-        let mut serving_lock = offer.as_mut().and_then(TakeoverOffer::take_serving_lock);
-        if serving_lock.is_none() {
-            serving_lock = directories::try_serving_lock(&config.data_dir)?;
-        }
-        let Some(serving_lock) = serving_lock else {
-            return Err(StartError::Busy(config.data_dir.clone()));
+        let serving_lock = match offer.as_mut().and_then(TakeoverOffer::take_serving_lock) {
+            Some(inherited_lock) => inherited_lock,
+            None => directories::try_serving_lock(&config.data_dir)?
+                .ok_or_else(|| StartError::Busy(config.data_dir.clone()))?,
         };
 
         // Each listener is inherited from the running edge if possible, and otherwise bound.

@@ -46,6 +46,9 @@ pub(crate) struct CommandTargets {
 
 /// Dispatches messages from the control plane, and periodically reports budget usage, until the
 /// edge stops.
+///
+/// `follower` is the connection to the control plane, and `targets` has the components that its
+/// messages act on. A budget limits a principal's use across all edges, so `usage` is shared.
 pub(crate) async fn run_command_loop(
     mut follower: FollowerHandle,
     targets: CommandTargets,
@@ -55,10 +58,10 @@ pub(crate) async fn run_command_loop(
     let mut listing_tasks = JoinSet::new();
     let mut usage_timer = tokio::time::interval(USAGE_REPORT_INTERVAL);
     let mut expiry_timer = tokio::time::interval(EXPIRY_CHECK_INTERVAL);
-    let mut checked_at = databases.now();
+    let mut memberships_checked_at = databases.now();
 
     loop {
-        // Forget the listings that have finished.
+        // Requests to list sessions run as separate tasks. Remove those that have finished.
         while listing_tasks.try_join_next().is_some() {}
         tokio::select! {
             // Budget usage is reported at intervals, or at once if it is urgent.
@@ -68,20 +71,26 @@ pub(crate) async fn run_command_loop(
                     follower.replies.send_usage(report);
                 }
             }
-            _ = expiry_timer.tick() => checked_at = recheck_expired_memberships(&targets, checked_at),
+            // When a temporary group membership expires, sessions must check their access again.
+            _ = expiry_timer.tick() => {
+                memberships_checked_at =
+                    recheck_expired_memberships(&targets, memberships_checked_at);
+            }
             // A closed channel means that the follower has stopped, which ends this loop too.
             changed = follower.last_contact.changed() => {
                 if changed.is_err() { return; }
                 databases.note_control_plane_contact(*follower.last_contact.borrow_and_update());
             }
+            // This edge was removed from the fleet.
             changed = follower.removed.changed() => {
                 if changed.is_err() { return; }
                 if let Some(removal) = *follower.removed.borrow_and_update() {
                     drain.handle_removal_from_fleet(removal);
-                    // The lake no longer accepts this edge's records, so they stay in the spool.
+                    // The audit store no longer accepts its records, so they stay on local disk.
                     shipping.cancel();
                 }
             }
+            // The edge has a new identity, which the other components must use too.
             changed = follower.identity.changed() => {
                 if changed.is_err() { return; }
                 identity.send_replace(Arc::clone(&follower.identity.borrow_and_update()));

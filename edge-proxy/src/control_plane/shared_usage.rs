@@ -72,8 +72,8 @@ impl SharedUsage {
         }
     }
 
-    /// Saves new local counts to disk, and returns those that the control plane may not have yet.
-    /// Returns `None` if there are none.
+    /// Saves this edge's budget usage to disk, and builds a report of it for the control plane,
+    /// which shares it with the other edges. Returns `None` if there is nothing to report.
     pub(crate) fn save_and_build_report(&self) -> Option<v1::UsageReport> {
         let now = (self.clock)();
 
@@ -86,6 +86,7 @@ impl SharedUsage {
         }
         let local_usage = v1::UsageReport { counts };
 
+        // `table` has the known usage of all edges, and gives each change a sequence number.
         let mut state = self.sync_state.lock();
         let has_new_counts = state.table.merge(&local_usage, now);
 
@@ -102,6 +103,7 @@ impl SharedUsage {
             report = Some(changes);
         }
 
+        // Save the table, so that a restart does not reset the budgets.
         if has_new_counts {
             let bytes = state.table.to_report().encode_to_vec();
             if let Err(error) = files::write(&self.path, &bytes) {

@@ -128,7 +128,7 @@ impl<C: SampleConnection> TableSamplerTask<C> {
                 },
             };
 
-            // The absence of a catalog is the request to disconnect.
+            // The owner publishes `None` to make this task disconnect from the database.
             let wanted_catalog = self.catalogs.borrow_and_update().clone();
             let Some(catalog) = wanted_catalog else {
                 self.close_connection().await;
@@ -136,6 +136,8 @@ impl<C: SampleConnection> TableSamplerTask<C> {
             };
 
             // Tables are checked for growth at each tick, and in the first round after connecting.
+            // `done` has the last catalog that was fully sampled, and is `None` until that round
+            // ends.
             let checks_growth = is_tick || self.done.borrow().is_none();
             let round = self.run_round_with_reconnect(&catalog, checks_growth).await;
 
@@ -174,8 +176,10 @@ impl<C: SampleConnection> TableSamplerTask<C> {
         round
     }
 
-    /// Samples the tables of `catalog` that are due. If `checks_growth` is true, the server's
-    /// statistics are read first, to find the tables that have grown.
+    /// Samples the tables of `catalog` that are due, to find their sensitive columns, and then
+    /// publishes the catalog in `self.done` as fully sampled.
+    ///
+    /// If `checks_growth` is true, tables that have grown since their last sample become due too.
     async fn run_sampling_round(
         &mut self,
         catalog: &Arc<Catalog>,
@@ -190,13 +194,16 @@ impl<C: SampleConnection> TableSamplerTask<C> {
             }
         };
 
+        // The revision increases whenever the findings change, which is checked at the end.
         let revision_before = self.findings.lock().revision();
         if checks_growth {
             let counts = upstream.row_counts(catalog).await?;
+            // `done` is empty if no round has finished since the task was last disconnected.
             let was_away = self.done.borrow().is_none();
             self.findings.lock().schedule_grown_table_resampling(&counts, catalog, was_away);
         }
 
+        // A table that was empty showed nothing about its columns, so it is retried regularly.
         if self.empty_sampled_at.elapsed() >= EMPTY_TABLE_RESAMPLE_INTERVAL {
             self.empty_sampled_at = Instant::now();
             self.findings.lock().schedule_empty_table_resampling();

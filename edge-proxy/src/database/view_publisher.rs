@@ -47,8 +47,11 @@ impl ViewPublisher {
         self.sampler.sample_catalog(catalog, wait).await;
     }
 
-    /// Publishes a view of `catalog` with the current findings. Returns the previous view if
-    /// nothing has changed. `engine_details` must be the same for the same catalog.
+    /// Publishes and returns a view: a snapshot of `catalog` with the sampler's current findings on
+    /// which columns are sensitive. Returns the previous view if nothing has changed.
+    ///
+    /// `engine_details` is called only for a new view, so its result must be the same for the same
+    /// catalog.
     pub(crate) fn publish<D: Any + Send + Sync>(
         &mut self,
         catalog: Arc<Catalog>,
@@ -68,10 +71,11 @@ impl ViewPublisher {
 
         self.findings_revision = revision;
         let (mut findings, is_classified) = self.sampler.findings_for(&catalog);
+        // A column that a foreign key links to a sensitive column is sensitive too.
         propagate_tags(&mut findings, &catalog);
 
-        // Unchanged findings must not create a new view, which would invalidate results cached for
-        // the old one.
+        // A new revision can still have the same findings. That must not create a new view, which
+        // would invalidate the results cached for the old one.
         if let Some(view) = same_catalog_view
             && *view.findings == findings
             && view.is_classified == is_classified

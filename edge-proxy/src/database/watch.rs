@@ -190,8 +190,10 @@ struct WatchTask<S> {
 }
 
 impl<S: CatalogSource> WatchTask<S> {
-    /// Polls the database's catalog, and answers the `requests` for a current view. Disconnects
-    /// while the database has had no client for `idle_after`. Ends when `requests` is closed.
+    /// Keeps the edge's view of a database's catalog current, until `requests` is closed.
+    ///
+    /// The catalog is read at regular intervals, and whenever a reply channel arrives on
+    /// `requests`. The task disconnects while the database has had no client for `idle_after`.
     async fn run(
         mut self,
         mut requests: mpsc::Receiver<RefreshReplySender>,
@@ -213,11 +215,12 @@ impl<S: CatalogSource> WatchTask<S> {
 
             self.publish_read_error(&answer);
             for requester in requesters {
-                // Whoever no longer waits does not need the answer.
+                // Sending fails only if the requester has stopped waiting.
                 let _ = requester.send(answer.clone());
             }
 
-            // Once its tables are sampled, an idle database is left alone until a client arrives.
+            // An idle database is left alone until a client arrives, but only once its tables have
+            // been sampled for sensitive columns. The catalog is read at once after that wait.
             if let Ok(view) = answer
                 && is_sampled
                 && self.observations.activity.mark_caught_up_and_check_idle(idle_after)

@@ -301,8 +301,10 @@ impl LoginService {
         })
     }
 
-    /// Adds the session to the registry, so that it receives broadcasts. Then checks for a
-    /// revocation or drain that it may have missed. `key_bytes` is the length of its cancel key.
+    /// Adds the session to the registry, so that it receives events such as revocations and cancel
+    /// requests. Fails if its identity has been revoked during the login.
+    ///
+    /// `key_bytes` is the length of the random secret with which the client can cancel a statement.
     pub(crate) fn register_session(
         &self,
         admitted: &AdmittedLogin,
@@ -328,14 +330,19 @@ impl LoginService {
         let registration =
             self.sessions.register(handle, &latest_config).ok_or_else(revoked_refusal)?;
 
-        // A drain that began before the registration was not broadcast to this session.
+        // If the edge began to drain (to ask its sessions to end) before the registration, this
+        // session has missed that broadcast. So the event is sent to it directly.
         if let Some(event) = self.drain.current_drain_or_removal_event() {
             let _ = events.send(event);
         }
         Ok(RegisteredSession { registration, cancel_key, opened_at, events, incoming })
     }
 
-    /// Records the start of a session, and returns its supervisor, which enforces its terms and the end of its delegation.
+    /// Completes a login: writes the session's start to the audit log, and starts its timers.
+    ///
+    /// Returns two things. The `RecordedSession` holds the session's registration and its places in
+    /// the session limits. The supervisor enforces the timeouts in `terms`, and receives the
+    /// session's events, such as a revocation.
     pub(crate) fn open_session(
         &self,
         admitted: AdmittedLogin,
@@ -347,7 +354,8 @@ impl LoginService {
         let RegisteredSession { registration, opened_at, events, incoming, .. } = registered;
         let SessionOpening { profile, terms, epoch, tls, channel } = opening;
 
-        // The channel identifies the console, because any client can claim its application name.
+        // Choose the authentication method to record. The web console is recognized by its channel,
+        // because any client can claim its application name.
         let method = match channel {
             SessionChannel::Console
             | SessionChannel::ConsoleExport
@@ -370,7 +378,8 @@ impl LoginService {
         self.services.metrics.sessions_opened.add(1);
         self.services.metrics.login.observe_since(trace.started_at());
 
-        // Start to supervise the session.
+        // A client may act under a delegation, which is a temporary grant of access. Its session
+        // must end when that expires.
         let expiry_task = identity
             .delegation()
             .map(|delegation| self.spawn_delegation_expiry_task(delegation, events.clone()));

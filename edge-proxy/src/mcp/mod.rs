@@ -117,14 +117,18 @@ impl EdgeGateway {
 
     /// Converts the control plane's record of an approval request into what an MCP tool reports.
     fn to_held_request(&self, approval: v1::Approval) -> HeldRequest {
-        // Work out whether the held statement can still run, never will, or may have run already.
+        // The agent needs to know whether its held statement can still run, never will, or may have
+        // run already. A request that was cancelled for one of these two reasons may have been
+        // replaced by a new one, under which the statement ran.
         let is_local = approval.sessions.iter().any(|session| session.edge == self.name);
-        let may_have_successor =
+        let may_have_been_replaced =
             [BASIS_CHANGED_REASON, MORE_ROWS_REASON].contains(&approval.ended_reason.as_str());
         let stage = match approval.status() {
             ApprovalStatus::Pending | ApprovalStatus::Granted => RequestStage::Open { is_local },
-            // A revoked grant may have been used, and a cancelled request may have a successor.
-            _ if approval.sessions_executed > 0 || may_have_successor => RequestStage::MayHaveRun,
+            // A grant may have been used before it was revoked, so these cases count as run.
+            _ if approval.sessions_executed > 0 || may_have_been_replaced => {
+                RequestStage::MayHaveRun
+            }
             ApprovalStatus::Used | ApprovalStatus::Revoked | ApprovalStatus::Unspecified => {
                 RequestStage::MayHaveRun
             }
@@ -133,7 +137,8 @@ impl EdgeGateway {
             }
         };
 
-        // The confirmer is named only while a required confirmation is missing.
+        // Policy can require a person to confirm the request. That person is named only while the
+        // confirmation is missing.
         let request = approval.request.unwrap_or_default();
         let is_unconfirmed = request.confirm && approval.confirmed_at_micros == 0;
         let milliseconds_left = Timestamp(approval.expires_at_micros).since(self.now()).0;
@@ -160,6 +165,9 @@ impl Gateway for EdgeGateway {
         (self.acceptor.login.new_session_id)()
     }
 
+    /// Verifies the bearer token of an MCP request, and returns the agent that it identifies.
+    ///
+    /// The token must belong to a delegation, in which a person gives an agent temporary access.
     fn authenticate(&self, token: &str, address: SocketAddr) -> Result<Caller, Refusal> {
         let Some(config) = self.acceptor.login.databases.config() else {
             return Err(to_mcp_refusal(no_config_refusal().into()));
@@ -179,7 +187,7 @@ impl Gateway for EdgeGateway {
             }
         };
 
-        // Only a delegation's token is accepted, and that of a deployment does not count.
+        // A deployment's token is a delegation too, but it is not accepted here.
         let delegation = verified.delegation().filter(|delegation| delegation.deployment.is_none());
         let Some(delegation) = delegation.cloned() else {
             return Err(Refusal::invalid_token("the token is not for a delegation"));
@@ -261,6 +269,8 @@ impl Gateway for EdgeGateway {
         self.connector.fill_template(&template.database, &template.sql, values)
     }
 
+    /// Opens a database session inside this edge, in which an MCP tool runs SQL as the agent
+    /// `caller`.
     async fn connect(
         &self,
         caller: &Caller,

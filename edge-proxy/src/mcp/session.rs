@@ -31,6 +31,8 @@ pub(super) fn to_mcp_refusal(error: StatementError) -> Refusal {
 
 #[async_trait::async_trait]
 impl GatewaySession for ToolSession {
+    /// Runs one statement for an MCP tool, and returns at most `rows_max` rows. `on_held` is called
+    /// if the statement is held for approval.
     async fn run(
         &mut self,
         sql: &str,

@@ -107,8 +107,11 @@ impl ScriptJob {
         SessionChannel::Script { is_from_console: self.is_from_console, uses_main_login }
     }
 
-    /// Checks a script. If it names no approval, requests one. Otherwise, has the control plane
-    /// start that approval, and returns the runner for the script.
+    /// Checks a script, which is a list of statements that people approve as a whole, and takes it
+    /// to its next stage.
+    ///
+    /// If it names no approval, one is requested and the result is `Requested`. Otherwise, the
+    /// control plane is asked to start that approval, and `Started` has the runner for the script.
     async fn request_or_start(
         &self,
         script: v1::QueryScript,
@@ -117,18 +120,21 @@ impl ScriptJob {
         let has_approval = !approval.is_empty();
         let login = &self.connector.acceptor.login;
 
-        // Until the script has its own session, the caller's limits count it as one.
+        // The script has no session yet, but checking it counts as one against the caller's limits.
         let verified = &self.caller.verified;
         let key = session_and_rate_limit_key(verified.principal(), verified.delegation());
         let database_name = self.caller.database.as_str();
         let engine = self.connector.engine(database_name);
         let (_slot, database) = login.take_session_slot(&key, database_name, engine).await?;
+
+        // Check each statement against policy. `gate` is the policy evaluator that did so.
         let (gate, plan) = self.plan(&database, sql, is_transaction).await?;
 
         // Planning can take long. If the caller has left by now, a start would waste the approval.
         check_not_stopped(&self.stop)?;
 
-        // A request and a start send the same submission. Only its purpose differs.
+        // Describe the script for the control plane. Requesting and starting send the same
+        // submission, and differ only in its purpose.
         let ScriptPlan { script, statements, mut request, epoch } = plan;
         if has_approval {
             let id = approval
@@ -147,6 +153,7 @@ impl ScriptJob {
         );
 
         let approvals = &login.services.approvals;
+        // Without an approval, request one. The caller sends the script again once it is granted.
         if !has_approval {
             let id = approvals
                 .propose_script(&submission, &requester)
@@ -166,8 +173,9 @@ impl ScriptJob {
         Ok(ScriptStage::Started { runner, grant, session })
     }
 
-    /// Checks the script against the current definitions. Returns the plan, and the policy gate
-    /// that made it.
+    /// Checks the statements of the script `sql` against policy and the database's current
+    /// definitions, without running them. Returns the plan, and the gate (the caller's policy
+    /// evaluator) that made it. `is_transaction` says whether the script runs as one transaction.
     async fn plan(
         &self,
         database: &Arc<dyn ServedDatabase>,

@@ -101,7 +101,10 @@ impl<'a> ScriptRunner<'a> {
         }
     }
 
-    /// Runs the script, and reports its outcome to the control plane.
+    /// Runs an approved script in a new session, and reports its outcome to the control plane.
+    ///
+    /// `grant` is the approval, which can be revoked during the run. Both the result and the error
+    /// have a summary of how far the script got.
     pub(super) async fn run(
         mut self,
         mut grant: ScriptGrant,
@@ -140,9 +143,10 @@ impl<'a> ScriptRunner<'a> {
             return Ok(v1::QueryResult { command: summary, ..v1::QueryResult::default() });
         };
 
-        // If the approval has ended, that explains the failure better than the statement's error.
+        // `Lost` tells the client that the outcome is unknown.
         let kind =
             if status == ScriptStatus::Unknown { FailureKind::Lost } else { FailureKind::Rejected };
+        // If the approval has ended, that explains the failure better than the statement's error.
         let message = match revocation {
             Some(reason) => format!("the script's approval has ended: {reason}"),
             None => error.message,
@@ -208,7 +212,8 @@ impl<'a> ScriptRunner<'a> {
         Ok(())
     }
 
-    /// Runs the statements of approval `id` one at a time. Each commits by itself.
+    /// Runs the statements of the script with the approval `id`, one at a time. Each commits by
+    /// itself, so a failure leaves the earlier ones in effect.
     async fn run_without_transaction(
         &mut self,
         client: &mut dyn LocalClient,
@@ -219,7 +224,8 @@ impl<'a> ScriptRunner<'a> {
             self.statements.iter().position(|statement| statement.is_ddl).unwrap_or(usize::MAX);
 
         for index in 0..self.statements.len() {
-            // If this edge stops, the request must say which statement was running.
+            // This edge could crash midway, and people must then be able to see how far the script
+            // got. So the control plane records the progress before each further statement.
             if index > 0 {
                 let progress =
                     ScriptProgress { status: ScriptStatus::Running, committed: self.committed };
@@ -231,7 +237,8 @@ impl<'a> ScriptRunner<'a> {
                 }
             }
 
-            // The first statement was checked at the start. Later ones are checked again, but only
+            // The approval holds only while the objects are defined as they were approved. That was
+            // checked for the first statement at the start. Later ones are checked again, but only
             // until the script's own DDL may have changed the definitions.
             if index > 0 && index <= first_ddl {
                 self.check_definitions(index..index + 1).await?;

@@ -143,7 +143,9 @@ impl SpoolJournal {
         }
     }
 
-    /// Records the process start, followed by a gap record for any loss that spool recovery found.
+    /// Writes this process's start to the audit log. If `recovered` shows that records may have
+    /// been lost from the spool (the log's files on local disk), a gap record follows to disclose
+    /// that.
     pub fn record_process_start(
         &self,
         at: Timestamp,
@@ -162,8 +164,9 @@ impl SpoolJournal {
             self.record_loss_of_unknown_size(at, reason);
         }
 
-        // An empty spool suggests a lost disk if the lake has earlier records of this edge. An
-        // unnumbered stream means that the lake could not be asked.
+        // An empty spool is normal at the first start, but otherwise suggests a lost disk. A
+        // nonzero sequence number shows that the central store has earlier records of this edge. An
+        // "unnumbered" stream is used when the store could not be asked, so a loss is possible too.
         let may_have_lost_disk = is_empty
             && (last_seq_before_start > 0 || is_unnumbered_stream(self.shared.spool.source_name()));
         if may_have_lost_disk {
@@ -264,8 +267,11 @@ impl SpoolJournal {
         })
     }
 
-    /// Writes an intent, after the facts that it refers to, and returns its sequence number. Fails
-    /// unless `reserve_bytes` of the spool stay free.
+    /// Appends an intent, the audit record that is written before a statement runs, and returns its
+    /// sequence number.
+    ///
+    /// Fails unless `reserve_bytes` of the spool (the log's disk space) stay free. If
+    /// `is_quota_enforced`, the record's size is charged to the user's share of that space.
     fn append_intent(
         &self,
         at: Timestamp,
@@ -273,14 +279,16 @@ impl SpoolJournal {
         reserve_bytes: u64,
         is_quota_enforced: bool,
     ) -> Result<u64, SpoolFull> {
-        // Facts are written once per period, and later intents of that period refer to them.
+        // The inputs of the policy decision are a separate record that many intents refer to. It is
+        // written once per period of time, before the first of them.
         if let Some(inputs) = intent.inputs
             && inputs.written_period() != period_number(at)
         {
             self.write_statement_facts_once(at, inputs, reserve_bytes, is_quota_enforced)?;
         }
 
-        // Compute the seal before the spool is locked.
+        // The seal is a salted digest for the record. It is computed before the spool is locked, so
+        // that other sessions do not wait for it.
         let seal = SaltedDigest::for_intent(intent, rand::random());
 
         // Measure the record while encoding it, so that the quota can be charged for it.
@@ -312,7 +320,8 @@ impl JournalState {
         self.spool.bytes_max() / 100 * RESERVE_PERCENT
     }
 
-    /// L1: once there is space again, writes a gap record with the number of dropped records.
+    /// Writes a gap record, which tells the audit log's readers how many records were dropped
+    /// because the local spool was full (L1). Does nothing if none were dropped.
     fn write_gap_record(&self, at: Timestamp) {
         if self.lost_since_gap.load(Ordering::Relaxed) == 0 {
             return;
@@ -325,7 +334,7 @@ impl JournalState {
             return;
         }
 
-        // Only one thread writes the gap record.
+        // Several threads can get here. The one that updates `last_gap_at` writes the record.
         let claim = self.last_gap_at.compare_exchange(
             previous_gap_at,
             at.0,
@@ -361,10 +370,14 @@ impl JournalState {
 }
 
 impl Journal for SpoolJournal {
+    /// Writes an intent, the audit record that precedes a statement, and returns its sequence
+    /// number. Fails if the spool (the audit log's local disk space) has no room for it.
     fn write_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
+        // If records were dropped earlier, the log must say so first.
         self.shared.write_gap_record(at);
 
-        // An intent must leave room for outcomes. When space is short, it must also fit its quota.
+        // Running statements must be able to record their outcomes, so an intent leaves room for
+        // those. When space is short, it must also fit the user's share of the spool.
         let reserve_bytes = self.shared.bytes_reserved_for_outcomes();
         let is_quota_enforced = SpoolQuotas::are_enforced(&self.shared.spool);
         if is_quota_enforced && !self.quota.has_room(&self.shared.spool) {

@@ -114,8 +114,12 @@ struct RecoveryScanResult {
 }
 
 impl RecoveryScan<'_> {
-    /// Adds a segment file to the scan if it continues the hash chain. Otherwise, the file is
-    /// deleted or set aside. A file of another source or of a later format is an error.
+    /// Recovers one file ("segment") of the audit spool at startup. Files are passed oldest first.
+    ///
+    /// Each record's hash covers the previous record, so the segments must form one chain. A
+    /// segment that continues the chain is kept. Any other is deleted or set aside, but one of
+    /// another source or a later format is an error. `self.torn` is set once the chain is broken,
+    /// as by a crash during a write.
     fn scan_segment_file(&mut self, path: PathBuf) -> Result<(), SpoolError> {
         let opened = UnplacedSegment::open(path.clone()).map_err(io_error_mapper(&path))?;
         let Some(segment) = opened else {
@@ -124,6 +128,7 @@ impl RecoveryScan<'_> {
 
         match segment.check_header(self.source) {
             SegmentHeaderCheck::Unused => segment.discard().map_err(io_error_mapper(&path)),
+            // A file of another edge, or in an unknown format, stops the recovery.
             SegmentHeaderCheck::OtherSource => {
                 Err(SpoolError::OtherSource { path, source_name: self.source.to_owned() })
             }
@@ -137,7 +142,8 @@ impl RecoveryScan<'_> {
                 segment.discard().map_err(io_error_mapper(&path))
             }
             SegmentHeaderCheck::Damaged(bytes) => self.quarantine_segment(&path, bytes),
-            // The chain is already broken, or this segment does not start where the last one ended.
+            // `Placed` is a valid header, with the chain's state before the segment's first record.
+            // It is of no use after a break, or if the previous segment ended elsewhere.
             SegmentHeaderCheck::Placed(chain_before)
                 if self.torn || self.last.is_some_and(|last| last != chain_before) =>
             {
@@ -164,8 +170,11 @@ impl RecoveryScan<'_> {
         fs::rename(path, &aside).map_err(io_error_mapper(path))
     }
 
-    /// Checks the scanned segments against the last record that the lake acknowledged, and returns
-    /// the recovered state. `persisted` is the content of the state file, if it has any.
+    /// Completes the recovery of the audit spool, after all of its segment files were scanned.
+    ///
+    /// The spool keeps hash-chained records until the lake (the central audit store) acknowledges
+    /// them. This checks that the records on disk continue from `acked`, the last acknowledged one.
+    /// `persisted` is the content of the state file, which has that position.
     fn finish(
         mut self,
         persisted: Option<PersistedSpoolState>,
@@ -186,6 +195,7 @@ impl RecoveryScan<'_> {
             return Err(SpoolError::Hole { dir, acked: acked.seq, first: chain_before.seq + 1 });
         }
 
+        // Find the record after which appending continues.
         let last = match self.last {
             Some(last) if last.seq >= acked.seq => last,
             // The lake has every record that remains here, and more.

@@ -86,7 +86,8 @@ impl SpoolState {
 }
 
 impl SpoolCore {
-    /// Locks and recovers the spool's directory, and prepares the spool for appending.
+    /// Opens the spool, which keeps audit records in segment files until they are shipped. This
+    /// locks its directory, recovers the existing records, and prepares it for appending.
     pub(super) fn open(
         config: SpoolConfig,
         sync: Arc<dyn SyncPort>,
@@ -108,7 +109,7 @@ impl SpoolCore {
         let allocator =
             SegmentAllocator::new(dir.clone(), segment_bytes, bytes_max, used_bytes, next_index);
 
-        // Records need an active segment. If recovery found none, start a new one.
+        // Records are appended to the active segment. If recovery found none, start a new one.
         let active = match active {
             Some(active) => active,
             None => {
@@ -220,7 +221,8 @@ impl SpoolCore {
             self.roll_segment(inner, record_bytes)?;
         }
 
-        // Extend the hash chain, and store the record in the active segment.
+        // Each record's hash covers the previous one. `last.append` computes it and advances the
+        // sequence number. The record is then stored in the active segment file, and indexed.
         let was_half_full = inner.active.is_half_full();
         let (seq, chain) = inner.last.append(buffer);
         let place = inner.active.push(seq, &chain, buffer);
@@ -228,7 +230,7 @@ impl SpoolCore {
             segment.index_appended_record(seq, place);
         }
         let became_half_full = !was_half_full && inner.active.is_half_full();
-        // Set under the lock, so that the value only increases.
+        // Publish the new sequence number. This is done under the lock, so that it only increases.
         self.appended.set(seq);
         drop(guard);
 
@@ -288,9 +290,9 @@ impl SpoolCore {
         Ok(records)
     }
 
-    /// Returns the segments that hold the records after `seq`, and the offset of the first such
-    /// record in the first segment. They can be read without the lock, because published bytes
-    /// never change.
+    /// Returns the segment files to read for about `bytes_max` bytes of the records after `seq`,
+    /// and the offset of the first such record in the first file. They can be read without the
+    /// lock, because written bytes never change.
     fn segments_after(
         &self,
         seq: u64,
@@ -299,15 +301,16 @@ impl SpoolCore {
         let inner = self.inner.lock();
 
         // The records before the oldest segment have been freed.
-        let freed = match inner.segments.front() {
+        let last_freed_seq = match inner.segments.front() {
             Some(oldest) => oldest.chain_before.seq,
             None => inner.last.seq,
         };
-        if seq < freed {
-            return Err(SpoolError::Freed { freed });
+        if seq < last_freed_seq {
+            return Err(SpoolError::Freed { freed: last_freed_seq });
         }
 
-        // Collect enough segments to supply `bytes_max` bytes of records.
+        // Collect enough segments to supply `bytes_max` bytes. The size is checked before the new
+        // segment is counted, so one more than necessary may be returned.
         let first_index = inner.segments.partition_point(|indexed| indexed.last_seq <= seq);
         let mut bytes = 0;
         let mut segments = Vec::new();
@@ -329,7 +332,8 @@ impl SpoolCore {
         Ok((segments, offset))
     }
 
-    /// Records that the lake has all records up to `seq`, so that their segments can be freed.
+    /// Records that the lake (the central audit store) has all records up to `seq`, so that the
+    /// segment files that hold them can be deleted.
     pub(super) fn acknowledge(&self, seq: u64) {
         let mut inner = self.inner.lock();
         // The acknowledged position never moves backward.
@@ -337,6 +341,8 @@ impl SpoolCore {
             return;
         }
 
+        // The position is saved with its record's chain hash, which exists only for a written
+        // record.
         let chain = if seq <= inner.last.seq { inner.chain_hash_at(seq) } else { None };
         let Some(chain) = chain else {
             tracing::error!(

@@ -126,7 +126,8 @@ fn update_hold(task: &mut impl EngineTask) {
     }
 }
 
-/// Handles one event from the session's mailbox.
+/// Handles one event from the session's mailbox, through which timers, background tasks and other
+/// sessions reach it.
 #[inline(never)]
 fn handle_event(task: &mut impl EngineTask, event: SessionEvent) {
     match event {
@@ -141,6 +142,7 @@ fn handle_event(task: &mut impl EngineTask, event: SessionEvent) {
             begin_closing(task, approval_ended_error(&reason), EndReason::Revoked);
         }
         SessionEvent::Approval(number, update) => task.on_approval(number, update),
+        // The list of live sessions needs this session's current activity.
         SessionEvent::Describe(answers) => {
             let session = task.profile().session.clone();
             let activity = task.activity(SHOWN_TEXT_BYTES_MAX);
@@ -156,16 +158,20 @@ fn handle_event(task: &mut impl EngineTask, event: SessionEvent) {
             None => close_if_access_lost(task),
         },
         SessionEvent::GraceEnded => close_if_access_lost(task),
+        // The audit log could not be written to disk.
         SessionEvent::SyncFailed => {
             begin_closing(task, audit_sync_failed_error(), EndReason::Unavailable);
         }
+        // Someone has terminated this particular session.
         SessionEvent::Killed(notice) => {
             let error = task.supervisor().on_killed(notice);
             begin_closing(task, error, EndReason::Killed);
         }
+        // The edge is being taken out of service, or is put back into it.
         SessionEvent::Drain => task.supervisor().draining = true,
         SessionEvent::Resume => task.supervisor().draining = false,
-        // The first `Kill` starts to close the session. A second one ends its wait for a commit.
+        // At the end of a drain, `Kill` starts to close the session. `begin_closing` also sends it
+        // after a delay, to end the wait for the outcome of a running statement.
         SessionEvent::Kill => {
             if task.supervisor().is_closing() {
                 task.terminate_on_server();

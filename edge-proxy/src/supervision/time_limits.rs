@@ -173,8 +173,10 @@ impl SessionSupervisor {
         }
     }
 
-    /// Returns the action for a limit that is reached, and sets an alarm for the earliest time at
-    /// which another can be. `is_long_work` is true for approved work and dumps.
+    /// Checks the session's timeouts. Returns what to do about one that is reached, or `None` if
+    /// none is. Unless the session must end, this also sets an alarm for the next check.
+    ///
+    /// `is_long_work` is true for approved statements and dumps, whose limits can be longer.
     pub(super) fn check_time_limits(
         &mut self,
         state: &SessionState,
@@ -187,10 +189,13 @@ impl SessionSupervisor {
         let timer = self.timer.as_mut()?;
         timer.note_activity(state, now);
 
+        // `next_check` becomes the earliest time at which any limit could be reached.
         let mut action = None;
         let mut next_check = Timestamp(i64::MAX);
         for &(limit, normal_duration) in &timer.limits {
-            // A limit that does not apply now may start to apply at any moment.
+            // A limit that does not apply now, such as the idle timeout during a statement, may
+            // start to apply at any moment. It is then reached no sooner than its duration from
+            // now.
             next_check = next_check.min(now.plus(normal_duration));
 
             let duration = limit.effective_duration(normal_duration, is_long_work);
@@ -200,7 +205,9 @@ impl SessionSupervisor {
                 continue;
             }
 
-            // A statement is cancelled first. The session ends only if that does not stop it.
+            // The limit is reached. A statement that runs too long is cancelled first, and is known
+            // by its start time. The session ends if that has not stopped it, or for any other
+            // limit.
             if matches!(limit, TimeLimit::Statement)
                 && let SessionState::Running { forwarded_at } = state
                 && timer.cancelled_statement != Some(*forwarded_at)

@@ -90,15 +90,20 @@ impl CancelRouter {
         }
     }
 
-    /// Handles cancel requests forwarded by the next process until it exits. Each reply carries the
-    /// number of its request, because requests can finish in any order.
+    /// Executes the cancel requests that the successor process forwards over `wire`, until it
+    /// exits.
+    ///
+    /// After a restart, the successor accepts all new connections, including cancel requests for
+    /// sessions that are still in this process. Requests can finish in any order, so each reply
+    /// carries the number of its request.
     pub async fn serve_cancels_from_successor(
         self: Arc<Self>,
         mut wire: TakeoverConnection,
     ) -> io::Result<()> {
         let mut running = JoinSet::new();
         loop {
-            // Wait until some request has an outcome to report.
+            // Wait until a request is refused or has finished. In the other cases there is nothing
+            // to reply yet, so the loop continues.
             let (number, outcome) = tokio::select! {
                 received = wire.receive::<SuccessorMessage>() => {
                     let Some((message, _)) = received? else { return Ok(()) };

@@ -115,9 +115,11 @@ impl SessionTrace {
         }
     }
 
-    /// Records that a statement was decided. Its processing started at `at`.
+    /// Begins the trace span of a statement whose policy decision was just audited as `intent`. Its
+    /// processing started at `at`. The span is exported once the statement's outcome is known.
     pub fn record_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) {
-        // The waits so far belong to this statement, even if it gets no span.
+        // The waits so far, such as for a connection, become phases of this span. They are taken
+        // even if the statement gets no span, so that the next one does not inherit them.
         self.end_current_wait_phase(at);
         let arrived_at = self.arrived_at.take().unwrap_or(at);
         let mut phases = std::mem::take(&mut self.finished_waits);
@@ -132,11 +134,12 @@ impl SessionTrace {
         // Waits that ended before the statement arrived are not its own.
         phases.retain(|phase| phase.interval.to >= arrived_at);
 
-        // A pipelined statement's decision starts no earlier than the previous outcome.
-        let decided = self.telemetry.now();
+        // Add the phase in which the statement was decided. A client can send statements ahead, so
+        // that phase starts no earlier than the previous statement's outcome.
+        let decided_at = self.telemetry.now();
         let previous_outcome_at = self.last_outcome.min(at);
         let started_at = arrived_at.max(previous_outcome_at);
-        let decision_phase = decision_phase_timing(started_at, decided, &phases);
+        let decision_phase = decision_phase_timing(started_at, decided_at, &phases);
         phases.push(decision_phase);
 
         // The span stays pending until the statement's outcome is recorded.
@@ -144,7 +147,7 @@ impl SessionTrace {
             ids,
             id: intent.statement.to_owned(),
             arrived_at,
-            decided,
+            decided: decided_at,
             phases,
             decision: intent.decision_label,
             effect: intent.effect,

@@ -216,25 +216,36 @@ fn statement_spans(
         ..build_span(facts.ids, name, SpanKind::Server, facts.interval)
     };
 
-    // Add the child spans. In the database phase, the edge is a client of the server, so that span
-    // describes the call to the server.
+    // Add a child span for each phase. The one spent in the database gets its own attributes.
     let mut spans = vec![root_span];
     for phase in facts.phases.iter().filter(|phase| should_export_phase_as_span(phase)) {
         let mut span = phase_span(facts.ids, *phase, new_span_id());
         if phase.kind == PhaseKind::Database {
-            let dbname = facts.server.as_ref().map_or("", |server| server.dbname.as_str());
-            span.span_kind = SpanKind::Client;
-            span.attributes = database_attributes(facts.engine, dbname, operation);
-            if let Some(server) = &facts.server {
-                span.attributes.extend(server_attributes(server));
-            }
-            span.attributes.extend(error_attributes(sqlstate));
-            span.status = error_status(sqlstate);
+            let server = facts.server.as_deref();
+            describe_database_call(&mut span, facts.engine, server, operation, sqlstate);
         }
         spans.push(span);
     }
 
     spans
+}
+
+/// Makes `span` describe a call to the database server, in which the edge is the client.
+fn describe_database_call(
+    span: &mut SpanData,
+    engine: DatabaseEngine,
+    server: Option<&ServerSpanData>,
+    operation: Option<&str>,
+    sqlstate: Option<&str>,
+) {
+    let dbname = server.map_or("", |server| server.dbname.as_str());
+    span.span_kind = SpanKind::Client;
+    span.attributes = database_attributes(engine, dbname, operation);
+    if let Some(server) = server {
+        span.attributes.extend(server_attributes(server));
+    }
+    span.attributes.extend(error_attributes(sqlstate));
+    span.status = error_status(sqlstate);
 }
 
 /// Builds the span of a login, followed by the spans of its phases. Principals and client

@@ -162,7 +162,8 @@ fn check_chain(
             return Ok(());
         }
 
-        // Version 1 has no extensions, so only the CA file can make such a certificate a CA.
+        // An X.509 version 1 certificate has no extension that could mark it as a CA. It counts as
+        // one only if it is self-issued and among the trusted roots.
         let is_old_root = |candidate: &X509Certificate<'_>| {
             candidate.version() == X509Version::V1
                 && candidate.subject() == candidate.issuer()
@@ -173,8 +174,8 @@ fn check_chain(
             is_ca && is_verified_issuer_of(candidate, current)
         });
 
-        // The file may also have an expired certificate of the same CA, so prefer a valid issuer.
-        // An invalid one has the key `true`, which sorts last.
+        // The roots may include an expired certificate of the same CA, so prefer a valid issuer.
+        // `min_by_key` does that, because `false` sorts before `true`.
         current = issuers
             .min_by_key(|candidate| check_validity_and_extensions(candidate, now).is_err())
             .ok_or(CertificateError::UnknownIssuer)?;
@@ -295,6 +296,7 @@ impl ServerVerifier {
 }
 
 impl ServerCertVerifier for ServerVerifier {
+    /// Verifies a database server's certificate against the issuers that its TLS mode trusts.
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -304,6 +306,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match &self.issuers {
+            // The mode `require` without a CA file only encrypts, and verifies nothing.
             TrustedIssuers::Any => return Ok(ServerCertVerified::assertion()),
             TrustedIssuers::System(roots) => {
                 self.check_strictly(end_entity, intermediates, roots, host, now)?;

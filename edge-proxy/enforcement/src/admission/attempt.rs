@@ -93,8 +93,13 @@ pub fn record_unrunnable_statement<E: Engine>(
     attempt.record_refusal(number, decision, None, error)
 }
 
-/// Abandons the pending admission, records this, and cancels its approval request. Returns the
-/// error for the client if the statement was held.
+/// Gives up on the statement that waits to be forwarded (admitted), if there is one, and records it
+/// as cancelled.
+///
+/// The audit log needs two records for each statement: an intent before it runs, and an outcome
+/// afterwards. A `Recorded` statement only waits for its intent to reach the disk. A `Held` one
+/// waits for an approval, whose request is cancelled with `reason`. Only for a held statement is an
+/// error for the client returned.
 pub fn abandon_pending_admission<E: Engine>(
     engine: &mut E,
     reason: &'static str,
@@ -121,8 +126,8 @@ pub fn abandon_pending_admission<E: Engine>(
     engine.emit(AdmissionEvent::AbandonDryRun);
     engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
 
-    // A held statement has no intent record yet. The engine's current message is no longer that
-    // statement, so the record cannot use its protocol or its bind values.
+    // A held statement has no intent record yet, so one is written now. The client has moved on to
+    // another message, so the statement's protocol and bind values are no longer available.
     let cx = engine.context();
     let approval = held.id.as_ref();
     let parts = IntentParts {
@@ -136,7 +141,8 @@ pub fn abandon_pending_admission<E: Engine>(
     let error = messages::approval_ended_error(&held.decision, approval, reason);
     let written = cx.enforcer.recorder.write_intent(&held.decision, &parts, cx.journal, cx.now);
     if written.is_err() {
-        // Without an intent, no space is reserved for an outcome.
+        // The audit log is full. Space for an outcome is reserved with the intent, so no outcome
+        // can be written either.
         return Some(error);
     }
 
@@ -277,16 +283,21 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         })
     }
 
-    /// Writes the intent, and admits the statement once the record is as durable as its class
-    /// requires. `recorded` is the decision that the record shows.
+    /// Writes the intent of an allowed statement, which is the audit record that precedes its
+    /// execution. Returns `Go` if the statement may be forwarded now, `Wait` if the audit log must
+    /// reach the disk first, or `Refuse` if the log's buffer (spool) is full.
+    ///
+    /// `number` is the statement's number in the session. `audited_decision` is the decision that
+    /// the record shows, whereas `self.decision` is the one that is enforced.
     #[inline(always)]
     pub(super) fn record_intent_and_admit(
         &mut self,
         number: u64,
-        recorded: &StatementDecision,
+        audited_decision: &StatementDecision,
         approval: Option<&ApprovalId>,
         kind: AdmissionKind,
     ) -> Outcome<E> {
+        // Account for what the statement reads, and charge it to the user's usage limits.
         let decision = self.decision;
         self.engine.on_admitted(decision, kind);
         let EngineContext { enforcer, budgets, journal, now, protocol, values, .. } =
@@ -295,11 +306,11 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
         // The record names the statement's own approval, or else that of the session's deployment
         // or script.
-        let is_approved = approval.is_some();
+        let has_own_approval = approval.is_some();
         let session_approval =
             enforcer.admission.deployment.as_deref().or(enforcer.admission.script.as_deref());
         let approval = approval.or(session_approval);
-        let parts = IntentParts {
+        let intent = IntentParts {
             number,
             protocol,
             effect: StatementEffect::Forwarded,
@@ -309,11 +320,15 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         };
 
         let run = RunningStatement::new(number, decision, now);
-        let Ok(seq) = enforcer.recorder.write_intent(recorded, &parts, journal, now) else {
+        let Ok(intent_seq) =
+            enforcer.recorder.write_intent(audited_decision, &intent, journal, now)
+        else {
             return AdmissionOutcome::Refuse(refuse_for_full_spool(run));
         };
 
-        // Some disclosures are known now. The collector finds the others in the reply.
+        // A disclosure records that the client may have seen sensitive values. Some are known
+        // before the statement runs, and the collector finds the others in the reply. It remembers
+        // a write, because a deferred constraint can quote the written values later.
         if let Some(plan) = &decision.disclosure {
             plan.write_known_disclosures(number, &mut enforcer.recorder, journal, now);
             let collector = enforcer.disclosures.get_or_insert_default();
@@ -322,18 +337,23 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             }
         }
 
-        // The intent of a strict or approved statement must be durable before anything commits.
-        // An unapproved statement may run earlier if a crash would roll it back.
-        if decision.policy.strict || is_approved {
-            enforcer.recorder.last_strict_seq = seq;
+        // An approved statement, or one that policy marks as strict, must not take effect without a
+        // record on disk. Nothing in the session may commit until the latest such intent is
+        // durable.
+        if decision.policy.strict || has_own_approval {
+            enforcer.recorder.last_strict_seq = intent_seq;
         }
         let awaited_seq = enforcer.recorder.last_strict_seq;
-        if enforcer.recorder.is_durable(awaited_seq)
-            || (!is_approved && self.may_run_before_intent_durable())
-        {
+        if enforcer.recorder.is_durable(awaited_seq) {
             return AdmissionOutcome::Go(Permit::new(decision), run);
         }
 
+        // A statement without an approval need not wait if a crash would roll it back.
+        if !has_own_approval && self.may_run_before_intent_durable() {
+            return AdmissionOutcome::Go(Permit::new(decision), run);
+        }
+
+        // Ask for the log to be synced. The statement waits unless that completes at once.
         self.engine.emit(AdmissionEvent::Sync(awaited_seq));
         self.permit_if_durable(awaited_seq, run)
     }
@@ -361,12 +381,18 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         )
     }
 
-    /// Records and refuses a denied statement, unless it is a call that proposes a template.
+    /// Handles a statement that policy denies: writes its audit record, and refuses it with an
+    /// error.
+    ///
+    /// The exception is the special call with which a client proposes a template, a parameterized
+    /// statement to be approved for repeated use. That call never runs as SQL, and is submitted for
+    /// approval instead.
     #[cold]
     pub(super) fn deny_or_propose_template(&mut self, number: u64, denial: &Denial) -> Outcome<E> {
         let decision = self.decision;
 
-        // A call that proposes a template is denied as SQL, and submitted for approval instead.
+        // The result is `None` for an ordinary statement, and `Some(Err(_))` for an invalid
+        // proposal.
         let proposal = self.engine.proposed_template(decision);
         let mut error = match proposal {
             Some(Ok(submission)) => {
@@ -376,13 +402,15 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             None => DiagnosticMessage::error(decision.sqlstate, &denial.reason, &denial.next_step),
         };
 
-        // A refusal without a next step imitates the server's own error, so it names no rule.
+        // An error without a hint imitates the server's own error, so it must not name a policy
+        // rule. Any other error gets the details of the decision.
         if !error.hint.is_empty() {
             error = error.with_decision(decision, None);
         }
 
-        // If an agent attempts something harmful after reading untrusted text, the record names a
-        // further rule, which a detection looks for.
+        // An AI agent that has read untrusted text may be following instructions hidden in it. If
+        // it then attempts something harmful, the audit record names a special rule that alerts
+        // look for.
         let cx = self.engine.context();
         let may_do_harm = decision.facts.has_side_effects() || !decision.facts.opaque.is_empty();
         let is_suspicious =
@@ -393,8 +421,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             None
         };
 
-        let recorded: &StatementDecision = marked_decision.as_ref().unwrap_or(decision);
-        let run = self.record_refusal(number, recorded, None, error);
+        let audited_decision: &StatementDecision = marked_decision.as_ref().unwrap_or(decision);
+        let run = self.record_refusal(number, audited_decision, None, error);
         AdmissionOutcome::Refuse(run)
     }
 
@@ -419,15 +447,19 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         AdmissionOutcome::Refuse(self.record_refusal(number, self.decision, approval, error))
     }
 
-    /// Writes the intent of a statement that is not forwarded, and returns the statement with
-    /// `error` as its refusal. `recorded` is the decision that the record shows.
+    /// Writes the audit record (intent) of a statement that will not be forwarded. Returns the
+    /// statement's state, with the `error` to send to the client as its `refusal`.
+    ///
+    /// `audited_decision` is the decision that the record shows, which can differ from
+    /// `self.decision`.
     fn record_refusal(
         &mut self,
         number: u64,
-        recorded: &StatementDecision,
+        audited_decision: &StatementDecision,
         approval: Option<&ApprovalId>,
         error: DiagnosticMessage,
     ) -> RunningStatement<E::Decision> {
+        // A dry run, which measures a statement's effect for its approvers, is no longer needed.
         self.engine.emit(AdmissionEvent::AbandonDryRun);
 
         let EngineContext { enforcer, journal, now, protocol, values, .. } = self.engine.context();
@@ -441,9 +473,10 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         };
 
         let run = RunningStatement::new(number, self.decision, now);
-        match enforcer.recorder.write_intent(recorded, &parts, journal, now) {
+        match enforcer.recorder.write_intent(audited_decision, &parts, journal, now) {
             Ok(_) => RunningStatement { refusal: Some(Box::new(error)), ..run },
-            // The statement is refused either way, but the error now reports the full spool.
+            // The audit buffer (spool) is full. The statement is refused either way, but the error
+            // now reports that instead.
             Err(_full) => refuse_for_full_spool(run),
         }
     }

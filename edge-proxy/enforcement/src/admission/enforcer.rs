@@ -125,7 +125,8 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         }
     }
 
-    /// Writes a statement's outcome, and charges its output to the budgets.
+    /// Finishes the statement `run`: writes its outcome to the audit log, charges the rows and
+    /// bytes that it returned to the user's budgets, and stops metering it.
     #[inline]
     pub fn record_outcome_and_charge(
         &mut self,
@@ -138,9 +139,11 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         // If a limit has cut the result off, only the forwarded rows count.
         let rows = self.usage.rows_before_cutoff(run.number).unwrap_or(run.rows);
         let bytes_out = self.usage.take_sent_byte_count();
+        // Write the pending records of sensitive values that the client has received.
         self.record_disclosures(journal, now);
 
-        // The intent is already written, so only the outcome can report an exhausted budget.
+        // The statement's first audit record, its intent, already shows it as allowed. If a budget
+        // ran out midway, the outcome reports that in place of the server's command tag.
         let command_tag = if self.usage.has_exhausted_budget(run.number) {
             BUDGET_EXHAUSTED_RULE
         } else {
@@ -156,11 +159,13 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         };
         self.recorder.write_outcome(run, &parts, journal, now);
 
-        // A session stops counting as a dump once it writes or blocks the writes of others.
+        // The session of a dump tool gets longer time limits. It loses them once it writes or
+        // blocks the writes of others.
         if self.usage.is_dump {
             self.usage.is_dump = blocks_no_writes(&run.decision.facts);
         }
 
+        // Usage is counted only if some policy rule depends on it.
         if self.usage.is_counting {
             self.usage.charge(budgets, now);
         }

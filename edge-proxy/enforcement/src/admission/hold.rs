@@ -133,8 +133,12 @@ impl<D: EngineDecision> HeldStatement<D> {
         }
     }
 
-    /// Advances the stage after an update from the control plane. Returns a notice for the client
-    /// if the statement starts to wait for votes.
+    /// Advances a statement's approval request after an `update` from the control plane, which
+    /// manages approvals. Returns a notice for the client if its statement now waits for approvers.
+    ///
+    /// The usual stages are `Requested`, `Waiting` (for votes), `Granted`, `Using` (the grant is
+    /// being consumed) and `Used`. `Left` means that the request stays open, but the session does
+    /// not wait for it.
     pub(super) fn apply_update(&mut self, update: ApprovalUpdate) -> Option<DiagnosticMessage> {
         let mut notice = None;
         match (&self.stage, update) {
@@ -143,36 +147,34 @@ impl<D: EngineDecision> HeldStatement<D> {
                 self.id = Some(id);
                 self.stage = HoldStage::Granted;
             }
-            // `Pending` can arrive again: if a voter saw fewer sessions than are waiting, this
-            // session moves to another request. These kinds of hold send the client no notice.
-            (HoldStage::Requested | HoldStage::Waiting, ApprovalUpdate::Pending { id, .. })
-                if self.kind != HoldKind::Waiting =>
-            {
-                self.id = Some(id);
-                self.stage = match self.kind {
-                    // No session waits for the decision on a proposal.
-                    HoldKind::Proposal => HoldStage::Left,
-                    HoldKind::Retry | HoldKind::Claim | HoldKind::Waiting => HoldStage::Waiting,
-                };
-            }
-            // A statement that cannot wait leaves its request, and can be run again later.
-            (HoldStage::Waiting, ApprovalUpdate::NotAtOnce) if self.kind == HoldKind::Retry => {
-                self.stage = HoldStage::Left;
-            }
-            // The client of a waiting statement is told about the request.
+            // The request now exists and waits for votes. This can arrive again, if the session is
+            // moved to another request.
             (
                 HoldStage::Requested | HoldStage::Waiting,
                 ApprovalUpdate::Pending { id, expires },
             ) => {
-                if let Verdict::Hold(terms) = &self.decision.policy.verdict {
+                // Only a client that waits for the approval of this very statement is told.
+                if self.kind == HoldKind::Waiting
+                    && let Verdict::Hold(terms) = &self.decision.policy.verdict
+                {
                     let seconds_left = expires.0 / 1_000;
                     notice =
                         Some(messages::waiting_notice(&self.decision, terms, &id, seconds_left));
                 }
                 self.id = Some(id);
-                self.stage = HoldStage::Waiting;
+                self.stage = match self.kind {
+                    // A proposed template or script does not run now, so nothing waits for it.
+                    HoldKind::Proposal => HoldStage::Left,
+                    HoldKind::Retry | HoldKind::Claim | HoldKind::Waiting => HoldStage::Waiting,
+                };
+            }
+            // The request was not decided at once. A `Retry` statement cannot wait, so it fails now
+            // and the client runs it again after the approval.
+            (HoldStage::Waiting, ApprovalUpdate::NotAtOnce) if self.kind == HoldKind::Retry => {
+                self.stage = HoldStage::Left;
             }
             (HoldStage::Waiting, ApprovalUpdate::Granted) => self.stage = HoldStage::Granted,
+            // The grant is consumed. If the approvers saw an estimated row limit, it now applies.
             (HoldStage::Using, ApprovalUpdate::Used { rows_max }) => {
                 self.stage = HoldStage::Used;
                 if let Some(rows_max) = rows_max {
@@ -182,7 +184,8 @@ impl<D: EngineDecision> HeldStatement<D> {
             // A request that has ended keeps its first reason.
             (HoldStage::Ended(_), _) => {}
             (_, ApprovalUpdate::Ended(reason)) => self.stage = HoldStage::Ended(reason),
-            // Ignore late and duplicate updates (C4: they never lead to an allow).
+            // Any other update is late or a duplicate. It is ignored, so it can never allow a
+            // statement (C4).
             _ => {}
         }
 

@@ -99,19 +99,23 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         plan
     }
 
-    /// Holds the statement, and requests its approval as soon as its dry run is over. `repeats` is
-    /// the number of its earlier requests that became void. `measured` replaces the dry run.
+    /// Makes statement `number` wait (holds it) and builds the request for its approval. `terms`
+    /// are the conditions that policy set, and `plan` holds the engine's details for the request.
+    ///
+    /// The request is sent after the dry run, a trial that measures the rows which the statement
+    /// would change. If given, `earlier_dry_run` is used instead. `voided_requests` is the number
+    /// of earlier requests for this statement that became void.
     fn request_approval(
         &mut self,
         number: u64,
         terms: &HoldTerms,
         plan: HoldPlan,
-        repeats: u32,
-        measured: Option<DryRunResult>,
+        voided_requests: u32,
+        earlier_dry_run: Option<DryRunResult>,
     ) -> Outcome<E> {
         let decision = self.decision;
 
-        // The impact is added when the request is sent.
+        // The impact report depends on the dry run, so it is added when the request is sent.
         let content = RequestContent {
             purpose: plan.purpose,
             impact: None,
@@ -128,12 +132,13 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let mut request = self.build_submission(number, content);
         request.set_forwarded_text(decision.forwarded_text(), &plan.context);
 
-        // The held statement keeps the request until the dry run is over.
+        // The dry run may not be over yet. The held statement then keeps the request, and a later
+        // event sends it.
         let version = self.engine.context().version;
         let mut held = HeldStatement::new(&request, Arc::clone(decision), version);
-        held.voided_requests = repeats;
+        held.voided_requests = voided_requests;
         held.unsent_request = Some(request);
-        self.send_request_after_dry_run(&mut held, measured);
+        self.send_request_after_dry_run(&mut held, earlier_dry_run);
         self.keep_waiting(Box::new(held))
     }
 
@@ -201,22 +206,34 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         AdmissionOutcome::Wait
     }
 
-    /// Advances the dry run of a request that has not been sent, and then sends it with its impact.
-    /// `measured` replaces the dry run.
-    fn send_request_after_dry_run(&mut self, held: &mut Held<E>, measured: Option<DryRunResult>) {
+    /// Sends the approval request of the `held` statement, with a report of its impact for
+    /// approvers.
+    ///
+    /// Policy can require a dry run first, a trial that counts the rows which the statement would
+    /// change. Until that is over, the request stays in `held` and this function must be called
+    /// again. `earlier_dry_run` is an earlier result to use instead of a new dry run.
+    fn send_request_after_dry_run(
+        &mut self,
+        held: &mut Held<E>,
+        earlier_dry_run: Option<DryRunResult>,
+    ) {
         let Some(mut request) = held.unsent_request.take() else { return };
 
-        // A claim under an approved template or script needs no impact report.
+        // A statement that runs under an already approved template or script (a claim) needs no
+        // impact report.
         if held.kind == HoldKind::Claim {
             self.engine.emit(AdmissionEvent::RequestApproval(request));
             return;
         }
 
+        // The digest identifies the statement across sessions, so that identical ones can share a
+        // dry run.
         let digest = request.binding.digest_without_session();
         let mut dry_run = None;
         if request.terms.dry_run {
             let is_recheck = false;
-            dry_run = measured.or_else(|| self.engine.dry_run(self.decision, digest, is_recheck));
+            dry_run =
+                earlier_dry_run.or_else(|| self.engine.dry_run(self.decision, digest, is_recheck));
             if dry_run.is_none() {
                 // The dry run is not over yet.
                 held.unsent_request = Some(request);
@@ -224,13 +241,15 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             }
         }
 
-        // Measured counts become the row limits of the approval.
+        // The approval covers only about as many rows as were measured. The limits are shown to the
+        // approvers, and kept in `held` to be enforced when the statement runs.
         let mut limit = None;
         if let Some(DryRunResult::Measured { tables }) = &mut dry_run {
             let row_limits = self.derive_row_limits(tables, &request.terms, digest);
             held.limit = Some(RowLimit::Measured(row_limits.clone(), digest));
             limit = Some(row_limits);
         }
+        // The counts of an earlier run that exceeded its limit were needed only for those limits.
         self.engine.context().enforcer.admission.approved.forget_over_limit_statement();
 
         let impact = self.engine.impact(self.decision);
@@ -257,21 +276,25 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         margin.row_limits_with_margin(measured, &fallback)
     }
 
-    /// Advances a held statement after an event. The statement is admitted or refused, or it keeps
-    /// waiting.
+    /// Takes the next step for a statement that waits for an approval (is held), after some event.
+    /// The outcome says whether it is now forwarded, is refused, or keeps waiting.
     #[cold]
     pub(super) fn advance_hold(&mut self, mut held: Box<Held<E>>) -> Outcome<E> {
         let decision = self.decision;
+        // An approval is tied to the policy and definitions under which it was requested (its
+        // basis). If those have changed, the request is cancelled, and may be replaced with a new
+        // one.
         if let Some(outcome) = self.cancel_if_basis_changed(&mut held) {
             return outcome;
         }
 
+        // The statement was to run under an approved template, but that turned out not to cover it.
         if held.is_template_claim_rejected() {
             return self.request_own_approval(&held);
         }
 
-        // E1: a catalog change or the time can turn a hold into a denial within one epoch. No
-        // approval overrides that. A proposal is exempt, because its statement never runs.
+        // A catalog change or the passage of time can make policy deny the statement outright, and
+        // no approval overrides that (E1). A proposal is exempt, because its statement never runs.
         if let Verdict::Deny(denial) = &decision.policy.verdict
             && held.kind != HoldKind::Proposal
             && !matches!(held.stage, HoldStage::Ended(_))
@@ -281,6 +304,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         }
 
         match &held.stage {
+            // The request may still be unsent, while a dry run measures the statement's effect.
             HoldStage::Requested => {
                 let earlier_dry_run = None;
                 self.send_request_after_dry_run(&mut held, earlier_dry_run);
@@ -288,11 +312,15 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             }
             // These stages wait for an update from the control plane.
             HoldStage::Waiting | HoldStage::Using => self.keep_waiting(held),
+            // The approvers have agreed. Consume their grant, unless the statement would now change
+            // more rows than they saw.
             HoldStage::Granted => match self.use_grant_unless_impact_grew(&mut held) {
                 Some(outcome) => outcome,
                 None => self.keep_waiting(held),
             },
+            // The grant is consumed. Forward the statement if it still means what was approved.
             HoldStage::Used => self.admit_after_recheck(held),
+            // The session does not wait for this request, or the request ended without a grant.
             HoldStage::Left | HoldStage::Ended(_) => self.refuse_after_hold(&held),
         }
     }

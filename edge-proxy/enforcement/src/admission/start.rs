@@ -46,8 +46,12 @@ pub enum RequestStart {
 }
 
 impl<D: EngineDecision, S: Default> Enforcer<D, S> {
-    /// Applies the rate limit to the client's current request, and refreshes the gate. Call it
-    /// before each attempt to decide and admit the request, which counts only once.
+    /// Runs the checks that precede the policy decision on a client's request. Applies the rate
+    /// limit, and switches `gate`, which decides the session's statements, to the latest
+    /// configuration and catalog. Returns `End` if the session has lost its access.
+    ///
+    /// Call it before each attempt to decide the request. Repeated calls count only once against
+    /// the rate limit.
     #[inline(always)]
     pub fn begin_request(
         &mut self,
@@ -60,6 +64,7 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         if self.throttle.is_limited() {
             match self.throttle.check(kind, now) {
                 ThrottleOutcome::Proceed => {}
+                // Both mean that the request must wait. With `Wake`, the caller has to set a timer.
                 ThrottleOutcome::Wait => return RequestStart::Wait,
                 ThrottleOutcome::Wake { at, refused } => return RequestStart::Wake { at, refused },
                 ThrottleOutcome::Refuse(code, denial) => {
@@ -69,7 +74,7 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
             }
         }
 
-        // A refused request is recorded too, so it also needs the latest inputs.
+        // A refused request gets an audit record too, so it also needs the latest configuration.
         if let Err(error) = self.refresh_gate(gate, now) {
             return RequestStart::End(error);
         }

@@ -185,8 +185,11 @@ impl Authorization {
         Ok(Self { client, actor, limits: Box::new(limits), role, is_read_only, accounts })
     }
 
-    /// Checks the connection again. Returns true if the principal or its chain has changed. An
-    /// error ends the session.
+    /// Checks that an open session may continue under new policy `inputs`. An error ends the
+    /// session.
+    ///
+    /// Returns true if the actor has changed. The actor is the session's principal and the chain of
+    /// principals that delegated to it, each with its groups.
     pub(crate) fn reauthorize(
         &mut self,
         inputs: PolicyInputs<'_>,
@@ -198,7 +201,8 @@ impl Authorization {
             .check_may_connect(inputs, now, usage)
             .map_err(|denial| AuthorizationError::Denied(denial.reason))?;
 
-        // An open session can neither become read-only nor switch to another database role.
+        // Read-only mode and the database role were set up at login, and cannot be changed now. If
+        // policy requires either change, the session must end.
         if limits.read_only && !self.is_read_only {
             return Err(AuthorizationError::ReadOnly);
         }
@@ -212,6 +216,7 @@ impl Authorization {
         *self.limits = limits;
         let has_changed = actor != self.actor;
         if has_changed {
+            // Usage is charged to the accounts of the whole chain, which may have new members.
             self.accounts.open_accounts_for_chain(&actor, now);
             self.actor = actor;
         }

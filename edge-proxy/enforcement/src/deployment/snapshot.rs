@@ -247,8 +247,12 @@ impl DatabaseSnapshot {
         }
     }
 
-    /// Returns the searches for the values of possible copies in the sensitive columns.
-    /// The samples of a large table and of its copy need not overlap.
+    /// Plans the queries that check whether a deployment (a migration) has copied sensitive values
+    /// into other columns. A column is sensitive if it has a tag.
+    ///
+    /// `self.samples` holds hashes of a few values of each column. Samples of a large table and of
+    /// its copy need not overlap, so each returned search looks for the hashes of all possible
+    /// copies in many rows of one table's sensitive columns.
     #[must_use]
     pub fn copy_source_searches(&self, used: &UsedColumns) -> Vec<CopySourceSearch> {
         // Every sampled column without a tag is a possible copy.
@@ -265,7 +269,7 @@ impl DatabaseSnapshot {
         // A sensitive column is a possible source if the deployment has read it. If the list of
         // reads is incomplete, the other ones are searched too, but in fewer rows.
         let uses = used.lock();
-        let mut groups = BTreeMap::<_, Vec<ColumnRef>>::new();
+        let mut columns_by_table_and_limit = BTreeMap::<_, Vec<ColumnRef>>::new();
         for column in self.tags.keys().filter(|column| self.samples.contains_key(column)) {
             let Some(table) = self.catalog.relation(&column.schema, &column.relation) else {
                 continue;
@@ -275,13 +279,16 @@ impl DatabaseSnapshot {
                 continue;
             }
             let rows_max = if was_read { SEARCHED_ROWS_MAX } else { INDIRECT_READ_SEARCH_ROWS_MAX };
-            groups.entry((table.oid, rows_max)).or_default().push(column.clone());
+            columns_by_table_and_limit
+                .entry((table.oid, rows_max))
+                .or_default()
+                .push(column.clone());
         }
 
         // One search covers the columns that share a table and a row limit.
         let hashes: Arc<[i64]> = sought_hashes.into();
         let mut searches = Vec::new();
-        for ((_table_oid, rows_max), columns) in groups {
+        for ((_table_oid, rows_max), columns) in columns_by_table_and_limit {
             searches.push(CopySourceSearch { columns, rows_max, hashes: Arc::clone(&hashes) });
         }
         searches
@@ -295,14 +302,20 @@ impl DatabaseSnapshot {
         self.tags.iter().find(|(column, _)| self.samples.get(column).is_some_and(has_most))
     }
 
-    /// Returns the new columns that SQL has computed from a sensitive column, each with its origin.
+    /// Returns the columns that are new since `before` and that a deployment's SQL has computed
+    /// from a sensitive (tagged) column. Each comes with its origin: that sensitive column and its
+    /// tag.
+    ///
+    /// The recorded assignments are replayed in order, so a value is followed through any number of
+    /// intermediate columns.
     fn columns_derived_from_sensitive<'s>(
         &'s self,
         before: &'s Self,
         used: &UsedColumns,
     ) -> BTreeMap<ColumnRef, Origin<'s>> {
-        // Each sensitive column is its own origin. Tables are tracked by name, because the values
-        // may pass through a table that no longer exists.
+        // `origins` maps table and column to an origin, and starts with each sensitive column as
+        // its own. Tables are tracked by name, because values may pass through one that no longer
+        // exists.
         let mut origins = BTreeMap::<&str, ColumnOrigins<'s>>::new();
         for (column, tag) in before.tags.iter().chain(&self.tags) {
             let table_origins = origins.entry(&column.relation).or_default();
@@ -315,6 +328,8 @@ impl DatabaseSnapshot {
         for assignment in &uses.assignments {
             for (filled, origin) in columns_filled_from_known_origin(assignment, &origins) {
                 let table_origins = origins.entry(&assignment.table).or_default();
+                // `filled` may be only a position. If it is a new column in the catalog, report it,
+                // and record its origin under its name as well.
                 for (table, column) in self.find_new_columns(before, &assignment.table, &filled) {
                     table_origins.insert(AssignedColumn::Named(column.name.clone()), origin);
                     derived.insert(column_ref(table, column), origin);
@@ -395,7 +410,8 @@ impl DatabaseSnapshot {
         }
     }
 
-    /// Adds the columns that have become sensitive since `before` to `report`.
+    /// Adds to a deployment's `report` the columns that have become sensitive since the snapshot
+    /// `before`. A column is sensitive if it has a tag, such as one for e-mail addresses.
     fn report_sensitive_columns(
         &self,
         before: &Self,
@@ -411,7 +427,8 @@ impl DatabaseSnapshot {
             }
         }
 
-        // An untagged column that is copied or computed from a sensitive one gets that one's tag.
+        // An untagged column is sensitive too if it derives from a tagged one. A copy is recognized
+        // by its sampled values, and a computed column by the SQL that filled it.
         let computed = self.columns_derived_from_sensitive(before, used);
         for column in self.samples.keys().chain(computed.keys()) {
             if self.tags.contains_key(column) {
@@ -430,7 +447,8 @@ impl DatabaseSnapshot {
             report.copies.insert((column.clone(), tag.clone()));
         }
 
-        // A newly unclassified column gets a line, unless it already has one as a copy.
+        // An unclassified column is masked until enough of its values have been seen. A new one
+        // gets a line, unless it was already reported above.
         for column in self.unclassified.difference(&before.unclassified) {
             let is_copy = report.copies.iter().any(|(copy, _)| copy == column);
             if !is_copy {

@@ -90,8 +90,12 @@ struct InputChange<S> {
 }
 
 impl<S: EngineState> SessionInputs<S> {
-    /// Returns the inputs that the session must switch to, or `None` if its decisions stay valid.
-    /// A newer state that changes none of them is adopted at once.
+    /// Checks whether the session's cached policy decisions are still valid. Returns `None` if they
+    /// are, or else the inputs to switch to. Fails if the database has been removed.
+    ///
+    /// Decisions depend on the state (configuration and catalog), on the time, and on staleness,
+    /// which says whether either part of the state is too old to be trusted. A newer state that
+    /// changes no decision is adopted here, as a side effect.
     #[inline]
     fn find_change(
         &mut self,
@@ -99,7 +103,7 @@ impl<S: EngineState> SessionInputs<S> {
     ) -> Result<Option<InputChange<S>>, AuthorizationError> {
         let source = &*self.source;
 
-        // Fast path for messages that arrive together.
+        // Messages that arrive together have the same `now`, so the checks of time can be skipped.
         if now == self.refreshed_at
             && !self.must_reauthorize
             && self.staleness.is_fresh()
@@ -108,38 +112,41 @@ impl<S: EngineState> SessionInputs<S> {
             return Ok(None);
         }
 
-        // The passage of time alone can change decisions, even if there is no newer state.
+        // Time alone can change decisions: rules that read the time enter a new cache period, the
+        // state becomes stale, or a group membership expires.
         self.refreshed_at = now;
         let PolicyInputs { config, policies, .. } = self.state.policy_inputs();
-        let staleness = Staleness::at(now, config, source);
+        let current_staleness = Staleness::at(now, config, source);
         let is_unchanged_by_time = !self.must_reauthorize
             && cache_period(policies, now) == self.period
-            && staleness == self.staleness
+            && current_staleness == self.staleness
             && !self.authorization.actor().has_expired_membership(now);
         if is_unchanged_by_time && S::is_latest(&self.state, source) {
             return Ok(None);
         }
 
-        let state = S::latest(source).ok_or(AuthorizationError::DatabaseRemoved)?;
+        let next_state = S::latest(source).ok_or(AuthorizationError::DatabaseRemoved)?;
 
-        // E5: the staleness rule comes from the newest configuration, even if the session was idle
-        // when that arrived.
-        let next_config = state.policy_inputs().config;
+        // The configuration itself defines when it is stale. That rule must come from the newest
+        // version (epoch), even if the session was idle when that arrived (E5).
+        let next_config = next_state.policy_inputs().config;
         let newest_config = if next_config.epoch >= config.epoch { next_config } else { config };
         let next_staleness = Staleness::at(now, newest_config, source);
-        let is_unchanged = is_unchanged_by_time && next_staleness == self.staleness;
+        let is_unchanged_by_time_and_staleness =
+            is_unchanged_by_time && next_staleness == self.staleness;
 
-        // The new state is adopted at once if it changes no decision and the catalog lacks no DDL.
+        // If DDL has run since the catalog was read, the catalog needs a reload, which counts as a
+        // change. Otherwise the new state is adopted silently if it changes no decision.
         let next_staleness = next_staleness.with_unread_ddl(source.has_unread_ddl());
-        if is_unchanged
+        if is_unchanged_by_time_and_staleness
             && !next_staleness.needs_reload()
-            && self.has_same_decisions_under(&state, now)
+            && self.has_same_decisions_under(&next_state, now)
         {
-            self.state = state;
+            self.state = next_state;
             return Ok(None);
         }
 
-        Ok(Some(InputChange { state, staleness: next_staleness }))
+        Ok(Some(InputChange { state: next_state, staleness: next_staleness }))
     }
 
     /// Returns true if `next` changes none of this session's decisions (E5).
@@ -150,7 +157,8 @@ impl<S: EngineState> SessionInputs<S> {
             && self.authorization.has_same_actor(config, now)
     }
 
-    /// Switches to the new inputs, and checks the connection under them.
+    /// Switches the session to a new configuration and catalog, and checks that it may stay
+    /// connected under them. An error ends the session, but does not undo the switch.
     fn apply_change(
         &mut self,
         change: InputChange<S>,
@@ -160,20 +168,24 @@ impl<S: EngineState> SessionInputs<S> {
         let current = self.state.policy_inputs();
         let next = state.policy_inputs();
 
-        // The principal's access can change with time, with the policies, or with the
-        // classifications that people have set.
+        // `has_access_changed` tells the engine that the user may now be allowed less or more than
+        // before. That can follow from the time, from the policies, or from the sensitivity tags
+        // that people have set on columns. Rules that read the time are reevaluated once per
+        // period.
         let period = cache_period(next.policies, now);
         let may_change_with_time = period != self.period && next.policies.depends_on_time();
         self.has_access_changed |= may_change_with_time
             || next.config.policies != current.config.policies
             || !manual_classifications(next).eq(manual_classifications(current));
 
-        // E5: never go back to an older epoch.
+        // The epoch is the configuration's version. A session never goes back to an older one (E5).
         if next.config.epoch >= current.config.epoch {
             self.state = state;
         }
         self.period = period;
 
+        // The actor is the principal with its delegation chain. Shared caches are keyed by its
+        // digest.
         let has_actor_changed = self.authorization.reauthorize(self.state.policy_inputs(), now)?;
         if has_actor_changed {
             self.has_access_changed = true;
@@ -183,6 +195,7 @@ impl<S: EngineState> SessionInputs<S> {
 
         self.staleness = staleness;
         self.must_reauthorize = false;
+        // Raise the version of the inputs, which invalidates the decisions made under the old ones.
         self.note_change();
         Ok(())
     }

@@ -191,8 +191,12 @@ impl<S: Default> SessionUsage<S> {
         fetched.chain(portal).filter(|name| self.cursors.contains_key(*name))
     }
 
-    /// Starts metering a statement that is about to be forwarded. `approved` has the row limit of
-    /// its approval, and `portal` is the cursor that it executes.
+    /// Starts a meter for a statement that is about to be forwarded. The meter counts the rows and
+    /// bytes of the reply, so that the statement can be ended at a limit.
+    ///
+    /// The limits come from policy, from the statement's approval (`approved`), and from the
+    /// cursors that it fetches from. `portal` is the protocol-level cursor that it executes, if
+    /// any.
     pub(crate) fn start_meter(
         &mut self,
         run: &RunningStatement<impl EngineDecision>,
@@ -212,7 +216,8 @@ impl<S: Default> SessionUsage<S> {
             _ => None,
         };
 
-        // A template also limits the returned rows, over all fetches from the portal.
+        // An approved template, which is a parameterized statement, also limits the returned rows.
+        // The portal is tracked as a cursor, so that the limit spans all fetches from it.
         if let Some(statement) = approved
             && let RowLimit::Template(template) = &statement.limit
         {
@@ -223,10 +228,12 @@ impl<S: Default> SessionUsage<S> {
             }
         }
 
+        // What a cursor has already returned counts against its limits.
         let cursor_names: Vec<Box<[u8]>> =
             self.cursors_used_by(facts, portal).map(Into::into).collect();
         let (rows_left, bytes_left) = self.apply_cursor_limits(&cursor_names, &mut limits);
 
+        // Budgets limit usage over time, across statements. Load what is left of each.
         let balances = accounts.remaining(&limits.budgets, now);
         self.meter = Some(Box::new(StatementMeter {
             number: run.number,

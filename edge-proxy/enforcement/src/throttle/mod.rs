@@ -20,7 +20,7 @@ enum ThrottleStage {
     #[default]
     New,
     /// The message is delayed.
-    Waits { until: Timestamp, refused: bool, was_woken: bool },
+    Waits { until: Timestamp, refused: bool, needs_timer: bool },
     /// The message may proceed.
     Due,
     /// The message is refused.
@@ -82,15 +82,18 @@ impl StatementThrottle {
 
     /// Reports that the time of [`ThrottleOutcome::Wake`] has come.
     pub fn on_wake(&mut self) {
-        if let ThrottleStage::Waits { was_woken, .. } = &mut self.stage {
-            *was_woken = true;
+        if let ThrottleStage::Waits { needs_timer, .. } = &mut self.stage {
+            *needs_timer = true;
         }
     }
 
-    /// Applies the limit to the client's next request. Repeated calls count it once, until
-    /// [`Self::end_request`].
+    /// Tells the caller whether the client's next request may proceed under the statement rate
+    /// limit.
+    ///
+    /// A request that must wait is checked repeatedly. Only the first call counts it against the
+    /// limit, and `self.stage` remembers the result until [`Self::end_request`].
     pub fn check(&mut self, kind: RequestKind, now: Timestamp) -> ThrottleOutcome {
-        // A continuation belongs to a request that is counted elsewhere.
+        // A continuation, such as binding values, is part of a request that is counted elsewhere.
         if kind == RequestKind::Continuation {
             return ThrottleOutcome::Proceed;
         }
@@ -98,14 +101,15 @@ impl StatementThrottle {
             self.stage = self.take_token(kind, now);
         }
 
-        // A delayed request waits for its turn, and then either proceeds or is refused.
-        if let ThrottleStage::Waits { until, refused, ref mut was_woken } = self.stage {
+        // A request over the limit is delayed. If its turn was too far away, it is already marked
+        // as `refused`, but the client is told only after the delay.
+        if let ThrottleStage::Waits { until, refused, ref mut needs_timer } = self.stage {
             if now < until {
-                // A new timer is requested only if none is running.
-                if !*was_woken {
+                // `Wake` asks the caller to start a timer. While that timer runs, `Wait` is enough.
+                if !*needs_timer {
                     return ThrottleOutcome::Wait;
                 }
-                *was_woken = false;
+                *needs_timer = false;
                 return ThrottleOutcome::Wake { at: until, refused };
             }
             self.stage = if refused { ThrottleStage::Refused } else { ThrottleStage::Due };
@@ -140,7 +144,7 @@ impl StatementThrottle {
             self.counted_at_parse -= 1;
             return ThrottleStage::Due;
         }
-        let waits = |until, refused| ThrottleStage::Waits { until, refused, was_woken: true };
+        let waits = |until, refused| ThrottleStage::Waits { until, refused, needs_timer: true };
         let turn = rate.take(now);
         if kind == RequestKind::Prepare && turn != RateLimitOutcome::TooLate {
             self.counted_at_parse = self.counted_at_parse.saturating_add(1);

@@ -68,8 +68,12 @@ impl Changes {
         Arc::new(Self { gateway, directory, attempts: Mutex::default() })
     }
 
-    /// Starts a change, unless an earlier attempt at it has run or may have run. Returns the handle
-    /// of the attempt, and true if that is an earlier one.
+    /// Starts an attempt to run `sql`, a change that an agent has proposed. Agents repeat their
+    /// calls, so `key` identifies the change, and nothing is started if an earlier attempt with
+    /// that key has run or may have run.
+    ///
+    /// Returns `(handle, is_repeat)`. The handle identifies the attempt, and `is_repeat` is true if
+    /// that is the earlier attempt instead of a new one.
     pub(crate) async fn propose(
         self: &Arc<Self>,
         caller: &Caller,
@@ -77,7 +81,8 @@ impl Changes {
         database: String,
         sql: String,
     ) -> Result<(Handle, bool), Refusal> {
-        // An earlier attempt is only on disk after a restart or an eviction.
+        // Memory loses attempts in a restart or an eviction, so a key that is missing there is
+        // looked up on disk.
         let is_in_memory = self.attempts.lock().contains_key(&key);
         if !is_in_memory && let Some(handle) = self.find_saved_attempt(caller, &key).await? {
             return Ok((handle, true));
@@ -167,7 +172,10 @@ impl Changes {
         }
     }
 
-    /// Runs a change's statement in a new session, and returns the state in which it ends.
+    /// Runs the statement of a proposed change in a new database session.
+    ///
+    /// Returns `Done` if it succeeded, `NotRun` if it is certain to have had no effect, and
+    /// `Unknown` if the session was lost and the statement may have committed.
     async fn run_change_attempt(
         &self,
         caller: &Caller,
@@ -183,7 +191,8 @@ impl Changes {
             Err(refusal) => return ChangeState::NotRun(refusal),
         };
 
-        // The attempt is on disk before its statement is sent, so that a restart cannot repeat it.
+        // If the edge restarts, a repeated call must not run the statement twice. The attempt is
+        // therefore saved to disk, with no result yet, before the statement is sent.
         if let Err(refusal) = self.save_attempt(handle, None).await {
             return ChangeState::NotRun(refusal);
         }
@@ -194,7 +203,8 @@ impl Changes {
             Err(Failed::Rejected(refusal) | Failed::NeedsApproval(refusal)) => {
                 ChangeState::NotRun(refusal)
             }
-            // After a lost session, only the control plane can show that nothing has run.
+            // A lost session does not say whether the statement ran. The control plane keeps the
+            // session's approval requests, and only those can prove that it did not.
             Err(Failed::Lost(refusal)) => {
                 let recorded_state = self.state_from_control_plane(caller, &handle.session).await;
                 match recorded_state {

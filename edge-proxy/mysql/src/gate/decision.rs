@@ -78,7 +78,11 @@ pub(super) struct FactDetails {
     pub(super) may_quote_forbidden_key: bool,
 }
 
-/// Returns the screening for the columns of these relations, or `None` if they need none.
+/// Determines which of the used columns of `relations` need screening. Screening scans text and
+/// JSON values for data that looks sensitive, such as a card number in a comment, and hides it.
+///
+/// Returns `None` if there is nothing to hide: either no column needs a scan, or policy lets the
+/// user see every kind of data that `detect` can find.
 pub(super) fn screening_of(
     relations: &BTreeSet<RelationUse>,
     request: &MysqlRequest<'_>,
@@ -88,10 +92,10 @@ pub(super) fn screening_of(
     let mut screening = ScreenedColumns::default();
     let mut screened_columns = Vec::new();
 
-    // Each used column is either screened or exempt.
+    // Sort the used columns into those that must be scanned and those that are exempt.
     for used in relations {
         let Some(relation) = database.catalog.shared.relation_by_oid(used.oid) else { continue };
-        // A view's columns come from its tables, which are also listed.
+        // Skip views. The tables behind a view are also in `relations`.
         if relation.definition.is_some() {
             continue;
         }
@@ -117,10 +121,12 @@ pub(super) fn screening_of(
         return None;
     }
 
-    // A name is exempt only if no relation has a screened column of that name.
+    // Exemptions go by column name alone, and two tables can have a column of the same name. If
+    // either one is screened, the name must not be exempt.
     screening.exempt.retain(|name| screened_columns.iter().all(|column| column.column != *name));
 
-    // Screening is needed only if policy masks a tag that the detector can find.
+    // A tag names a kind of sensitive data. Find the tags that the detector can recognize and that
+    // policy hides from this user.
     let PolicyContext { policies, subject, context, .. } = request.policy;
     screening.masked_tags =
         masked_detector_tags(policies, &subject, context, &screened_columns, detect);
@@ -148,7 +154,10 @@ struct ConstantRecord {
 }
 
 impl ConstantRecord {
-    /// Describes the statement `text` for the audit log. `is_masked` is true if it reads masks.
+    /// Builds the part of the audit record of the statement `text` that is the same for every
+    /// execution: what it touches, what policy decided, and as much of its SQL as is safe to keep.
+    ///
+    /// `is_masked` is true if the client gets placeholders in place of sensitive values.
     fn new(
         text: &[u8],
         analysis: &StatementAnalysis,
@@ -167,14 +176,16 @@ impl ConstantRecord {
             analysis.masked_sql.is_some(),
         );
 
-        // The record omits values that may be sensitive. A rule can make it omit the SQL too.
+        // The audit log must not become a copy of sensitive data. If the statement may involve such
+        // data, its literals and bind values are left out. If a policy rule redacts the whole
+        // record, the profile keeps its initial text, which is fully redacted.
         let touched = touched_columns(&profile);
-        let redacts_record = request.policy.policies.redacts_record(&policy.rules);
-        let redact_binds = redacts_record
+        let is_redacted_by_rule = request.policy.policies.redacts_record(&policy.rules);
+        let redact_binds = is_redacted_by_rule
             || may_have_password(facts)
             || may_copy_sensitive(policy, facts)
             || may_involve_sensitive_columns(&touched, facts);
-        if !redacts_record {
+        if !is_redacted_by_rule {
             profile.text = statement_text_for_record(text, facts, redact_binds, || {
                 analysis.sql_without_literals()
             });
@@ -235,8 +246,12 @@ impl MysqlDecision {
         written.collect()
     }
 
-    /// Builds the decision on the statement `text` from its analysis and its verdict. `indexed` is
-    /// the scope of the disclosure index, if the principal's results are indexed.
+    /// Assembles everything that a session needs in order to run or refuse the statement `text`.
+    ///
+    /// `outcome` has the analysis of the SQL and policy's verdict. `details` has the results that
+    /// are shared by all statements that use the same tables and columns in the same way. `indexed`
+    /// has the columns for which the audit log tracks the values that this user sees, if there are
+    /// any.
     pub(super) fn new(
         text: &[u8],
         outcome: MysqlOutcome,
@@ -251,8 +266,10 @@ impl MysqlDecision {
         let facts = &analysis.facts;
         let record = ConstantRecord::new(text, &analysis, &policy, request, is_masked);
 
-        // Screened text and masks must not be written back as data, unless the client marks the
-        // statement as verbatim.
+        // A client may write back what it was shown: a mask (a placeholder for a whole value), or
+        // screened text (text with its sensitive parts hidden). That would destroy real data, so
+        // note what the session needs to detect it. A comment that marks the statement as verbatim
+        // says that the client stores such text on purpose, which turns both checks off.
         let replaces_screened = details.replaces_screened && !is_verbatim(text);
         if !insertable_masks.is_empty() && is_verbatim(text) {
             insertable_masks.clear();
@@ -260,6 +277,7 @@ impl MysqlDecision {
         let has_mask_literal = has_literal_with_mask(&analysis, &insertable_masks);
 
         let disclosure = indexed.and_then(|scope| plan_disclosures(scope, &analysis, request));
+        // A "measured" statement has its changed rows counted and checked before they commit.
         let is_measured =
             has_row_count(facts) && request.policy.measures_changes(facts, &policy.limits);
 

@@ -95,7 +95,8 @@ impl EngineGate for MysqlGate {
 }
 
 impl MysqlGate {
-    /// Checks that the client may connect. Returns the gate, and the time limits of the session.
+    /// Checks that policy lets the client connect. Returns the session's gate, which decides its
+    /// statements, and the terms that policy sets for the session, such as its time limits.
     pub fn connect(
         source: Arc<dyn MysqlStateSource>,
         client: ConnectingClient,
@@ -104,12 +105,14 @@ impl MysqlGate {
         let inputs = SessionInputs::<MysqlDatabaseState>::connect(source, client, now)?;
 
         let terms = inputs.session_terms();
+        // A required notice must not be dropped silently, so the login is refused instead.
         if !terms.notices.is_empty() {
             let reason =
                 "a rule requires a notice at login, and the MySQL protocol cannot show one";
             return Err(Denial { reason: reason.into(), next_step: MISSING_FEATURE_HINT.into() });
         }
 
+        // Determine which columns are hidden from this user.
         let masks = evaluate_masks(&inputs, now)?;
         let mut gate = Self {
             inputs,
@@ -120,7 +123,8 @@ impl MysqlGate {
             decisions: DecisionCache::new(CACHE_BYTES_MAX, Arc::default()),
         };
 
-        // The choice of the login needs the finished gate, so the value above is provisional.
+        // Choosing the database account needs a complete gate, so `LoginKind::Main` above is only
+        // provisional.
         gate.login = gate.least_privileged_login(now);
         Ok((gate, terms))
     }
@@ -163,7 +167,11 @@ impl MysqlGate {
         MysqlRequest { policy, database: &self.state().tables, names, masks: &self.masks }
     }
 
-    /// Decides a statement. `undone` is what it changed in a run that was rolled back.
+    /// Analyzes the SQL `text`, and decides whether policy allows it, denies it or requires an
+    /// approval.
+    ///
+    /// `undone` is set if the statement has already run once and was rolled back because of what it
+    /// changed. Policy then judges those measured changes.
     pub(crate) fn decide(
         &mut self,
         text: &[u8],
@@ -175,8 +183,12 @@ impl MysqlGate {
         let context = RequestContext { rows_undone, ..self.authorization().request_context(now) };
         let request = self.request(&context, names);
 
-        // Policy decisions are cached by facts, except for a statement that was rolled back. The
-        // callback also leaves the details of the facts, and a new cache entry after a miss.
+        // Analysis reduces the SQL to its "facts" (the tables, columns and functions that it uses),
+        // and calls the closure for policy's verdict on them. Equal facts get equal verdicts, so
+        // verdicts are cached, unless they depend on a measured run.
+        //
+        // The closure can return only the verdict. It passes its other results out through
+        // `details` and, after a cache miss, `new_cache_entry`.
         let is_cacheable = rows_undone.is_none();
         let mut details = FactDetails::default();
         let mut new_cache_entry = None;
@@ -197,7 +209,8 @@ impl MysqlGate {
             policy
         });
 
-        // A refusal because of stale inputs is reported as a temporary failure.
+        // An edge that has been out of contact with the control plane for too long refuses
+        // statements. That condition is temporary, so the client gets a SQLSTATE that says so.
         if self.stale_refusal(&outcome.analysis.facts).is_some() {
             outcome.sqlstate = sqlstate::UNAVAILABLE;
         }
@@ -206,7 +219,8 @@ impl MysqlGate {
         let decision = Arc::new(MysqlDecision::new(text, outcome, details, &request, scope));
 
         if is_cacheable && let Some((policy, details)) = new_cache_entry {
-            // The facts are in memory once as the key, and once in their recorded form.
+            // The cache is limited by size. An entry holds the facts twice, as its key and encoded
+            // for the audit log, so the encoded size is doubled as an estimate.
             let recorded_bytes = details.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
             let bytes = 2 * recorded_bytes + DECISION_OVERHEAD_BYTES;
             self.decisions.insert_by_facts(Arc::clone(&decision.facts), (policy, details), bytes);
@@ -242,13 +256,16 @@ impl MysqlGate {
         })
     }
 
-    /// Evaluates policy for a statement with these facts. Also returns the parts of the decision
-    /// that follow from the facts alone.
+    /// Returns policy's verdict on a statement's `facts` (the tables, columns and functions that it
+    /// uses). Also returns the other results that depend only on the facts, so that the caller can
+    /// cache both together.
     fn evaluate(
         &self,
         request: &MysqlRequest<'_>,
         facts: &StatementFacts,
     ) -> (Arc<Decision>, FactDetails) {
+        // If the edge has been out of contact with the control plane for too long, its policy may
+        // be out of date, and the statement may be refused for that reason alone.
         if let Some(refusal) = self.stale_refusal(facts) {
             return (Arc::new(refusal), FactDetails::default());
         }
@@ -263,7 +280,9 @@ impl MysqlGate {
             str::to_owned,
         );
 
-        // Screening hides values in the text that is read. A write can overwrite such text.
+        // Screening hides sensitive-looking parts of the text that the client reads. If the
+        // statement overwrites a screened column, it might store that altered text over the real
+        // text, so the session must know.
         let detector = self.source().value_detector();
         let screening = screening_of(&facts.reads, request, detector);
         let overwrites_rows = facts.rows.upserts || facts.kinds.contains(&StatementKind::Update);
@@ -283,8 +302,9 @@ impl MysqlGate {
         self.inputs.staleness().refusal(facts, self.state().config.epoch)
     }
 
-    /// Returns the refusal of a command that is not a statement. `description` stands for its SQL
-    /// in the record.
+    /// Builds the decision that refuses a protocol command which has no SQL, so that the refusal
+    /// can be recorded like that of a statement. The audit record shows `description` in place of
+    /// the SQL.
     pub(crate) fn refuse_command(
         &self,
         description: &str,
@@ -292,7 +312,7 @@ impl MysqlGate {
         denial: Denial,
         now: Timestamp,
     ) -> Arc<MysqlDecision> {
-        // The command is recorded as one statement of an unknown kind.
+        // There is no SQL to analyze, so describe the command as one statement of an unknown kind.
         let facts = StatementFacts {
             kinds: [StatementKind::Unknown].into(),
             statements: 1,
@@ -301,6 +321,7 @@ impl MysqlGate {
         let mut analysis = StatementAnalysis::default();
         analysis.facts = facts;
 
+        // The denial cites the built-in rule `protocol`, because no policy rule was evaluated.
         let decision = Arc::new(builtin_denial("protocol", denial, self.state().config.epoch));
         let context = self.authorization().request_context(now);
         let names = NameScope::default();

@@ -54,36 +54,45 @@ impl MysqlSession {
         CurrentStatement { session: self, request, cx }
     }
 
-    /// Decides a client's statement, and then starts or refuses it. Returns false if the statement
-    /// has to wait for an event, or if the session has ended.
+    /// Applies the rate limit and policy to a client's statement, and then starts or refuses it.
+    ///
+    /// Returns true if the session can continue at once. Returns false if the session has ended, or
+    /// if the statement must wait. In that case `keep_admitting` stores the request, and this
+    /// function is called with it again after the next event.
     pub(super) fn admit(
         &mut self,
         mut request: Box<StatementRequest>,
         cx: &mut MysqlStep<'_>,
     ) -> bool {
-        // The rate limit may delay or refuse the request, and lost access ends the session.
+        // The rate limit may delay or refuse the request. A refusal is kept until the end of this
+        // function, because its audit record needs policy's decision too.
         let kind = request_kind(&request.form);
         let start = self.enforcer.begin_request(&mut self.gate, kind, cx.now);
-        let readiness = match start {
+        let rate_limit_result = match start {
             RequestStart::Ready(ready) => Ok(ready),
             RequestStart::Refuse(error) => Err(*error),
             RequestStart::Wait => return self.keep_admitting(request),
+            // The request waits, and the caller must set a timer for its turn.
             RequestStart::Wake { at, refused } => {
                 cx.out.effects.push(MysqlEffect::Throttle { at, refused });
                 return self.keep_admitting(request);
             }
+            // The user is no longer allowed to be connected.
             RequestStart::End(error) => {
                 let failure = revoked_failure(&error);
                 self.end(&failure.error, failure.reason, cx);
                 return false;
             }
         };
+        // The session also ends if its variables or temporary tables may hold values that have
+        // since been hidden from the user.
         if let Some(error) = lost_access_error(&self.server, &self.gate) {
             self.end(&error, EndReason::Revoked, cx);
             return false;
         }
 
-        // If the catalog may be out of date, it is reloaded once and the statement decided again.
+        // The decision relies on the edge's copy of the table definitions. If that copy may be out
+        // of date, reload it and decide again, but only once for each request.
         let decision = self.decide(&mut request, cx.now);
         if may_need_newer_catalog(&self.gate, &decision) && !request.has_reloaded {
             request.has_reloaded = true;
@@ -91,14 +100,17 @@ impl MysqlSession {
             return self.keep_admitting(request);
         }
 
-        match readiness {
+        match rate_limit_result {
             Ok(ready) => self.admit_decided(request, &decision, ready, cx),
             Err(error) => self.refuse_unrunnable(&request, &decision, error, cx),
         }
     }
 
-    /// Takes the next step for a decided statement that has passed the rate limit: refuses it,
-    /// prepares it, checks its data, or tries to start it. Returns false if it has to wait.
+    /// Takes the next step for a statement that has passed the rate limit and has policy's
+    /// `decision`. `ready` is the proof of the former.
+    ///
+    /// Returns true if the statement was refused or something was started for it. Returns false if
+    /// it must wait for an approval or for its audit record.
     fn admit_decided(
         &mut self,
         mut request: Box<StatementRequest>,
@@ -110,7 +122,7 @@ impl MysqlSession {
             return self.refuse_unrunnable(&request, decision, obstacle, cx);
         }
 
-        // Preparing a statement runs nothing, so it can skip the rest of admission.
+        // Preparing a statement runs nothing, so it needs neither an approval nor an audit record.
         if matches!(request.form, RequestForm::Prepare)
             && let Some(permit) = PreparePermit::new(decision)
         {
@@ -119,13 +131,17 @@ impl MysqlSession {
             return true;
         }
 
-        // A deployment's held statement needs no approval if it discards no data. A query checks
-        // that once, before an approval is requested.
+        // During a migration, a statement that would need an approval is exempt if it discards no
+        // data. `decision.data_check` is a query that finds that out. Run it first, unless it has
+        // already run or the statement is already waiting. The statement is admitted again after
+        // it.
         if let Some(query) = &decision.data_check
             && request.data_check.as_ref().is_none_or(|(checked, _)| checked != query)
             && !self.enforcer.admission.is_pending()
         {
-            request.data_check = Some((query.clone(), false));
+            // Until the query answers, assume that data would be lost.
+            let drops_no_data = false;
+            request.data_check = Some((query.clone(), drops_no_data));
             self.phase = Exchange::for_data_check(request);
             return true;
         }
@@ -147,8 +163,10 @@ impl MysqlSession {
         self.refuse(run, Some(request), cx)
     }
 
-    /// Starts a statement once it has its approval and its record. Returns false while it waits
-    /// for them.
+    /// Starts a statement if it has its audit record and any approval that it needs, or refuses it
+    /// if it cannot run. Returns true in both cases.
+    ///
+    /// Returns false if it must keep waiting. The request is then stored for another attempt.
     fn try_start(
         &mut self,
         request: Box<StatementRequest>,
@@ -156,13 +174,16 @@ impl MysqlSession {
         ready: ReadyRequest,
         cx: &mut MysqlStep<'_>,
     ) -> bool {
-        // The edge answers KILL and its own calls itself, so they need no meter.
+        // KILL and calls of Writ's own functions are answered by the edge, and never reach the
+        // server.
         let effects = &decision.session;
-        let edge_answer = match effects.kill {
+        let edge_action = match effects.kill {
             Some(kill) => Some(MysqlEffect::Kill(kill)),
             None => effects.call.map(MysqlEffect::Call),
         };
-        let meter = match edge_answer {
+        // A meter counts the rows that a statement returns or changes on the server, so those
+        // statements need none.
+        let meter = match edge_action {
             Some(_) => MeterPlan::Skip,
             None => MeterPlan::Start { cursor: None, is_required: false },
         };
@@ -171,7 +192,7 @@ impl MysqlSession {
             AdmissionOutcome::Wait => self.keep_admitting(request),
             AdmissionOutcome::Refuse(run) => self.refuse(run, Some(&request), cx),
             AdmissionOutcome::Go(permit, run) => {
-                match edge_answer {
+                match edge_action {
                     Some(effect) => {
                         cx.out.effects.push(effect);
                         self.phase = SessionPhase::Answering(Box::new(run));
@@ -193,8 +214,8 @@ impl MysqlSession {
         cx.out.effects.push(MysqlEffect::ReloadCatalog);
     }
 
-    /// Returns the reason why a statement cannot run in this session now, although policy does not
-    /// refuse it.
+    /// Checks for technical reasons why this session cannot safely run a statement that policy does
+    /// not deny. Returns the error for the client, or `None` if there is no such reason.
     fn find_obstacle(
         &self,
         request: &StatementRequest,
@@ -204,15 +225,19 @@ impl MysqlSession {
         if decision.is_denied() {
             return None;
         }
+        // The statement must not store a mask as data, or show messages that the edge cannot check.
         if let Some(error) = self.server.find_masking_obstacle(request, decision) {
             return Some(error);
         }
+        // It must not ask for a row count that one of the edge's own statements has overwritten.
         if let Some(error) = self.server.find_overwritten_count(request, decision) {
             return Some(error);
         }
 
-        // A statement whose masked SQL has changed must be prepared again. Its names could then
-        // mean something else if the default database or the character set has changed too.
+        // The edge rewrites SQL to mask columns. If the rewritten SQL has changed since the
+        // statement was prepared, the edge must prepare it again. That is unsafe if the default
+        // database or the character set has changed too, because its names could then mean
+        // something else.
         let names = &self.server.names;
         if let RequestForm::Execute(id, _) = &request.form
             && let Some(prepared) = self.prepared.get(id)
@@ -224,6 +249,7 @@ impl MysqlSession {
             return Some(DiagnosticMessage::error(NEEDS_PREPARE, reason, "prepare it again"));
         }
 
+        // Statements that do not run on the session's own connection have further restrictions.
         find_routing_obstacle(&self.server, &self.gate, request, decision)
     }
 
@@ -246,8 +272,12 @@ impl MysqlSession {
         true
     }
 
-    /// Returns the source of the row count for a new approval request, if the statement can have
-    /// one.
+    /// Determines how to tell approvers the number of rows that the current statement would change.
+    /// `submission` is the approval request that is being made.
+    ///
+    /// Returns either an exact count, or a query that asks the server's optimizer for an estimate.
+    /// Returns `None` if the request gets no number, for example because that query would be
+    /// unsafe.
     #[must_use]
     pub fn row_estimate(
         &self,
@@ -265,7 +295,9 @@ impl MysqlSession {
             return Some(RowEstimate::Counted(request.own_rows_undone));
         }
 
-        // The optimizer evaluates subqueries and function calls, so they must have no side effects.
+        // The statement is not approved yet, but the optimizer may evaluate its subqueries and
+        // function calls while planning. It must therefore be fully analyzed and free of side
+        // effects.
         let decision = &request.decided.as_ref()?.decision;
         let facts = &decision.facts;
         let is_plain = facts.opaque.is_empty()
@@ -277,7 +309,8 @@ impl MysqlSession {
             return None;
         }
 
-        // A plan shows whether a row has a given value, so the columns must be readable (E3).
+        // An estimate can reveal whether a row has a given value, so the requester must be free to
+        // read every column that the statement reads (E3).
         if self.gate.reads_masked_column(facts)
             || !self.gate.may_read_without_approval(&facts.reads, now)
         {
@@ -299,8 +332,11 @@ impl MysqlSession {
     }
 }
 
-/// Returns the reason why a statement cannot run, if it is one that the edge answers itself or
-/// runs on the main login.
+/// Checks the statements that do not run on the session's own connection to the server. The edge
+/// answers some of those itself. Others need more privileges than the session's account has, and
+/// run on a separate connection under the "main login".
+///
+/// Returns the error for the client if the statement cannot be handled that way.
 fn find_routing_obstacle(
     server: &ServerSideState,
     gate: &MysqlGate,
@@ -319,7 +355,8 @@ fn find_routing_obstacle(
         return Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint));
     }
 
-    // The main login's connection has none of the session's state. Listing triggers is exempt.
+    // The separate connection has none of this session's locks, variables or earlier results, so a
+    // statement that depends on them would misbehave there. Listing triggers is exempt.
     let needs_session_state =
         server.has_table_locks || effects.uses_variables || effects.reads_earlier_values;
     if uses_main_login && !effects.shows_triggers && needs_session_state {
@@ -388,22 +425,31 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         None
     }
 
-    /// Determines whether approval can be requested for a statement that policy holds.
+    /// Determines what to do with a statement for which policy requires an approval.
+    ///
+    /// Returns `Hold` if the approval can be requested, `DropsNoData` if the statement turns out to
+    /// need none, and `Refuse` if approvers could not tell from its SQL what it would do.
     fn can_hold(&mut self, decision: &MysqlDecision) -> HoldCheck {
-        // The data check of this same statement may have found that it discards nothing.
+        // During a migration, the edge first runs a query that checks whether the statement would
+        // discard data. The result counts only if that query is still the one that the decision
+        // asks for.
         if let Some((checked_query, drops_no_data)) = &self.request.data_check
             && *drops_no_data
             && decision.data_check.as_ref() == Some(checked_query)
         {
             return HoldCheck::DropsNoData;
         }
+        // The server may have parsed a prepared statement under other settings than those that
+        // approvers would be shown.
         if let Some(error) = super::retry::find_changed_parser_settings(self.session, self.request)
         {
             return HoldCheck::Refuse(error.with_decision(decision, None));
         }
 
-        // C4: an approver cannot see a session's variables and temporary tables, and a later run
-        // can have others. A script is exempt, because its approvers see all that its session runs.
+        // An approval is for a later run of the same SQL. Approvers cannot see the session's
+        // variables and temporary tables, and those could differ by then, so the statement must not
+        // use them (C4). A script is exempt, because its approvers see everything that its session
+        // runs.
         let effects = &decision.session;
         let uses_session_state =
             effects.uses_variables || effects.reads_earlier_values || effects.reads_session_values;

@@ -87,8 +87,9 @@ impl MysqlSession {
         }
     }
 
-    /// Checks the session against the latest configuration. Returns the reason if its running
-    /// statement has lost its access.
+    /// Checks whether a change of policy or identities has revoked the access of the statement that
+    /// is running. Returns the reason if so, and `None` if the statement may go on or none is
+    /// running.
     pub fn find_lost_access(&mut self, cx: &mut MysqlStep<'_>) -> Option<LostAccess> {
         let SessionPhase::Exchanging(exchange) = &self.phase else { return None };
         let run = exchange.run.as_ref()?;
@@ -97,18 +98,22 @@ impl MysqlSession {
         let unmasked_columns = exchange.unmasked_columns.clone();
         let mut request_copy = copy_for_decision(request);
 
-        // The session must still be authorized, and no column that it reads may have become masked.
+        // Switch to the latest configuration, which fails if the user may no longer connect.
         if let Err(error) = self.gate.refresh_inputs(cx.now) {
             return Some(LostAccess::Session(error));
         }
+        // The statement returns the real values of these columns, so none of them may be masked
+        // now.
         if let Some(column) = unmasked_columns.iter().find(|column| self.gate.is_masked(column)) {
             return Some(LostAccess::MaskedColumn(column.clone()));
         }
 
-        // A denial counts only if it refuses the same facts that were admitted. DDL changes the
-        // catalog itself, so deciding it again says nothing about access.
+        // Ask policy about the statement again.
         let new_decision = self.decide(&mut request_copy, cx.now);
         let Verdict::Deny(denial) = &new_decision.policy.verdict else { return None };
+        // The new denial may have another cause than lost access. DDL changes the very definitions
+        // that it is judged by, changed facts mean that the statement was analyzed differently, and
+        // another SQLSTATE means a failure other than a refusal. None of these stops the statement.
         let is_ddl = !old_decision.facts.ddl.kinds.is_empty();
         let is_refused = new_decision.sqlstate == sqlstate::REFUSED;
         if is_ddl || new_decision.facts != old_decision.facts || !is_refused {
@@ -162,7 +167,8 @@ impl MysqlSession {
         self.end(&error, EndReason::UpstreamGone, cx);
     }
 
-    /// Ends the session now, with an error for the client.
+    /// Ends the session immediately, and sends `error` to the client as a fatal error. A statement
+    /// that is in progress is cancelled, and its outcome is written to the audit log.
     pub fn end(&mut self, error: &DiagnosticMessage, reason: EndReason, cx: &mut MysqlStep<'_>) {
         let mut error = DiagnosticMessage { severity: "FATAL", ..error.clone() };
         // A statement that is still running is recorded as cancelled.
@@ -170,17 +176,21 @@ impl MysqlSession {
 
         match std::mem::replace(&mut self.phase, SessionPhase::Ended) {
             SessionPhase::Ended => return,
-            // The client reads the error as the reply to its next command.
+            // An idle client reads the error as the reply to its next command, and the first packet
+            // of a reply has the sequence number 1.
             SessionPhase::Idle if reason != EndReason::Protocol => self.sequence = 1,
             SessionPhase::Idle | SessionPhase::Admitting(_) => {}
+            // The edge itself is answering a statement, such as KILL.
             SessionPhase::Answering(run) => self.record_outcome(&run, is_cancelled, cx),
+            // A command is in progress on the server.
             SessionPhase::Exchanging(mut exchange) => {
                 let is_server_connected = reason != EndReason::UpstreamGone;
                 if exchange.is_awaiting(ExchangeStep::Statement) && is_server_connected {
                     self.cancel_on_server(cx);
                 }
 
-                // A change that may have committed is never reported as a plain error (E10).
+                // A client takes a plain error to mean that nothing has changed. If the server may
+                // still commit, the error must say that the outcome is unknown (E10).
                 if exchange.may_commit() {
                     let hint = "the statement may or may not have committed; check before you run it again";
                     error.code = sqlstate::OUTCOME_UNKNOWN;
@@ -211,9 +221,11 @@ impl MysqlSession {
         self.wants_command() && self.server.status & IN_TRANSACTION == 0
     }
 
-    /// Returns the session's state, with at most `text_bytes_max` of its statement as recorded.
+    /// Describes what the session is doing, for the list of active sessions. The description
+    /// includes at most `text_bytes_max` bytes of the current statement's SQL.
     #[must_use]
     pub fn activity(&self, text_bytes_max: usize) -> ActivitySnapshot {
+        // A "held" statement waits for an approval, and a "recording" one for its audit record.
         let held = self.enforcer.admission.held();
         let run = self.running_statement();
         let is_in_transaction = self.server.status & IN_TRANSACTION != 0;
@@ -225,7 +237,8 @@ impl MysqlSession {
             _ => SessionState::Idle,
         };
 
-        // The text comes from the audit profile, and stays empty unless it is in clear text there.
+        // The SQL may contain sensitive values, so show only the form that the audit record has.
+        // The text stays empty if the record omits the SQL.
         let held_decision = held.map(|held| held.decision());
         let running_decision = run.map(|run| &*run.decision);
         let mut text = String::new();

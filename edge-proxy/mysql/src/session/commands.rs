@@ -175,7 +175,9 @@ impl MysqlSession {
             return Ok(());
         }
 
-        // Each execution is admitted. It reuses the last decision while that is still valid.
+        // Policy may have changed since the statement was prepared, so every execution is checked
+        // like a new statement. The last decision is passed along, to be reused if it is still
+        // valid.
         let FieldReader(after_id) = fields;
         let values = prepared.parameters.read_values(after_id).ok_or_else(malformed_refusal)?;
         let form = RequestForm::Execute(id, values);

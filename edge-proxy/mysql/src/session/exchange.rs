@@ -164,7 +164,11 @@ impl ServerSideState {
 }
 
 impl MysqlSession {
-    /// Starts the exchange that sends an admitted statement to the server and relays its reply.
+    /// Sets up the "exchange" for a statement that may run: the queue of commands to send to the
+    /// server, and the state for checking the reply. Nothing is sent yet.
+    ///
+    /// `permit` is the single-use proof that the statement may be sent, and `run` tracks it for its
+    /// audit record.
     pub(super) fn start_statement(
         &mut self,
         request: Box<StatementRequest>,
@@ -177,7 +181,8 @@ impl MysqlSession {
         self.plan_steps_before_statement(&request, &run, &mut exchange);
         exchange.steps.push_back(ExchangeStep::Statement);
 
-        // Two readers inspect the reply: one screens its values, and one records disclosures.
+        // The reply passes through two optional readers. `screen` hides text that looks sensitive,
+        // and `disclosures` records which sensitive values the client sees.
         let form = ReplyForm {
             is_binary: request.values().is_some(),
             is_utf8: !self.server.names.is_latin1,
@@ -188,13 +193,16 @@ impl MysqlSession {
         exchange.disclosures =
             decision.disclosure.clone().map(|plan| DisclosureReader::new(plan, form));
 
-        // The statement or the session loses its access if one of these columns is masked later.
+        // Policy may later mask a column whose real values this statement reads. Remember those
+        // columns, so that the statement can then be stopped. If it keeps values in variables or
+        // temporary tables, remember them for the whole session too.
         exchange.unmasked_columns = self.gate.columns_read_unmasked(facts);
         if facts.rows.retention != ValueRetention::No {
             self.server.retained_columns.extend(exchange.unmasked_columns.iter().cloned());
         }
 
-        // Concurrent DDL can change what a query reads, so the reply must match this catalog.
+        // Masks were applied according to the current table definitions, which concurrent DDL can
+        // change before the query runs. Keep them, so that `confirm_catalog` can check the reply.
         if self.gate.has_masked_data() && !facts.reads.is_empty() && !facts.may_write() {
             exchange.decided_under = Some(Arc::clone(&self.gate.state().tables.catalog));
         }
@@ -205,7 +213,8 @@ impl MysqlSession {
         self.phase = SessionPhase::Exchanging(exchange);
     }
 
-    /// Queues the edge's own steps that must precede the client's statement.
+    /// Queues the commands that the edge must send to the server before it sends the client's
+    /// statement. Most statements need none.
     fn plan_steps_before_statement(
         &self,
         request: &StatementRequest,
@@ -214,7 +223,8 @@ impl MysqlSession {
     ) {
         let decision = &run.decision;
 
-        // The SQL that the server has prepared is outdated if the masks have changed since.
+        // The edge rewrites SQL to mask columns. If the masks have changed since the statement was
+        // prepared, the server has outdated SQL, so prepare it again.
         if let RequestForm::Execute(id, _) = &request.form
             && let Some(prepared) = self.prepared.get(id)
             && prepared.sent.forwarded_text() != decision.forwarded_text()
@@ -222,8 +232,9 @@ impl MysqlSession {
             exchange.steps.push_back(ExchangeStep::PrepareAgain);
         }
 
-        // Except for showing triggers, a statement that needs the main login commits implicitly.
-        // It runs on another connection, so the session's own transaction is committed first.
+        // A statement that needs more privileges runs on a separate connection, under the "main
+        // login". Except for showing triggers, such a statement would implicitly commit the open
+        // transaction. It cannot do that from another connection, so the edge commits first.
         if self.gate.moves_to_main_login(decision) {
             if !decision.session.shows_triggers {
                 exchange.steps.push_back(ExchangeStep::Commit);
@@ -231,7 +242,8 @@ impl MysqlSession {
             exchange.steps.push_back(ExchangeStep::UseMainLogin);
         }
 
-        // A change that may be refused for its row count must remain undoable.
+        // The number of changed rows is known only after the statement has run. If policy or an
+        // approval could reject that number, set a savepoint so that the change can be rolled back.
         let needs_savepoint = self.enforcer.usage.is_metering(run.number)
             && measurement::can_undo(&self.gate, decision)
             && (self.enforcer.has_approved_row_limit(decision)
@@ -264,21 +276,26 @@ impl MysqlSession {
         self.wants_command() || matches!(self.phase, SessionPhase::Admitting(_))
     }
 
-    /// Sends the steps of an exchange one at a time, and handles the server's replies in `input`.
-    /// Returns true once no step is left, and false if it must wait. An error ends the session.
+    /// Drives an exchange, which is a queue of commands ("steps") for the server. Sends one step at
+    /// a time, and consumes the packets of its reply from `input`.
+    ///
+    /// Returns `Ok(true)` once all steps are done, and `Ok(false)` if it must be called again after
+    /// more input or another event. An error ends the session.
     fn run_steps(
         &mut self,
         exchange: &mut Exchange,
         input: &mut BytesMut,
         cx: &mut MysqlStep<'_>,
     ) -> Result<bool, SessionFailure> {
+        // The "shell" is the I/O code around the session. Nothing proceeds while it reads the
+        // catalog or opens a connection.
         while !self.waits_for_shell {
-            // The next step is sent only after the previous reply is complete.
+            // If no reply is outstanding, send the next step.
             let Some(awaited) = &exchange.awaited else {
                 let Some(step) = exchange.steps.front().copied() else { return Ok(true) };
                 // A cancel request that is still on its way could hit this step.
                 if self.cancels_in_flight > 0 {
-                    break;
+                    return Ok(false);
                 }
                 exchange.steps.pop_front();
                 self.send_step(step, exchange, cx)?;
@@ -288,15 +305,17 @@ impl MysqlSession {
             let sequence = expected_sequence(awaited, input);
             let packet = match read_packet(input, sequence, PACKET_BYTES_MAX) {
                 Ok(Some(packet)) => packet,
-                Ok(None) => break,
+                Ok(None) => return Ok(false),
                 Err(PacketError::OutOfOrder) => return Err(invalid_reply_failure()),
                 Err(PacketError::TooLarge) => return Err(oversized_row_failure()),
             };
 
-            // The packet stays in `input` while the catalog is being read again.
+            // A masked result may be relayed only if no DDL has changed its tables. If that check
+            // needs a fresh catalog, the packet stays in `input` and is read again on the next
+            // call.
             let is_catalog_checked = self.confirm_catalog(exchange, cx)?;
             if !is_catalog_checked {
-                break;
+                return Ok(false);
             }
 
             let consumed = packet.consumed;
@@ -316,7 +335,9 @@ impl MysqlSession {
         exchange: &mut Exchange,
         cx: &mut MysqlStep<'_>,
     ) -> Result<(), SessionFailure> {
-        // No statement starts and nothing commits after the session has lost its access (C4).
+        // `closing` is set once the session must end, for example because it has lost its access.
+        // No statement may then start and nothing may commit (C4). Enabling autocommit also
+        // commits.
         let needs_access = matches!(
             step,
             ExchangeStep::Statement | ExchangeStep::EnableAutocommit | ExchangeStep::Commit
@@ -407,22 +428,27 @@ impl MysqlSession {
         }
     }
 
-    /// Returns the packet that runs the statement, or `None` if it cannot be built. This consumes
-    /// the statement's permit, so it is sent at most once (E1).
+    /// Builds the packet that makes the server run the client's statement, and updates the
+    /// session's state as if it were sent. Returns `None` if the packet cannot be built.
     fn statement_packet(
         &mut self,
         exchange: &mut Exchange,
         cx: &mut MysqlStep<'_>,
     ) -> Option<Vec<u8>> {
+        // The permit is the proof that policy has admitted the statement. Taking it ensures that
+        // the statement is sent at most once (E1).
         let _permit = exchange.permit.take()?;
         let decision = &exchange.run.as_ref()?.decision;
+        // Announce DDL, because the edge's copy of the table definitions is about to become
+        // outdated.
         if decision.facts.session.contains(&SessionEffect::Definitions) {
             cx.out.effects.push(MysqlEffect::RunningDdl(true));
         }
 
-        // The edge's own statements overwrite `ROW_COUNT()` and `FOUND_ROWS()`. The saved row count
-        // applies to this statement only, and a SELECT makes `FOUND_ROWS()` valid again.
-        let row_count = self.server.replaced_row_count.take();
+        // The edge sends statements of its own, which overwrite what `ROW_COUNT()` and
+        // `FOUND_ROWS()` return. For `ROW_COUNT()` it saves the client's value, which is valid for
+        // this statement only. `FOUND_ROWS()` becomes valid again with the client's next SELECT.
+        let saved_row_count = self.server.replaced_row_count.take();
         let is_select = decision.facts.kinds.iter().eq([&StatementKind::Select]);
         if is_select {
             self.server.has_own_query = false;
@@ -433,7 +459,8 @@ impl MysqlSession {
             RequestForm::Query => {
                 let version = self.gate.state().tables.catalog.version;
                 let is_latin1 = self.server.names.is_latin1;
-                let sql = restore_row_count(decision, row_count, version, is_latin1)?;
+                // Write the saved value, if there is one, into the SQL in place of `ROW_COUNT()`.
+                let sql = restore_row_count(decision, saved_row_count, version, is_latin1)?;
                 Some([&[command::QUERY], &*sql].concat())
             }
             RequestForm::Execute(id, values) => {

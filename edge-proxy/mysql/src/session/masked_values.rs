@@ -14,20 +14,21 @@ use crate::server_messages::{
 use crate::wire::reply::ReplyPart;
 
 impl ServerSideState {
-    /// Returns the refusal of a statement that would store a mask, or show messages that the edge
-    /// cannot check.
+    /// Checks for two hazards of masking, which shows the client placeholders in place of sensitive
+    /// values. A statement could store such a placeholder as data, or its messages could quote a
+    /// real value. Returns the error for the client, or `None` if the statement is safe.
     pub(super) fn find_masking_obstacle(
         &self,
         request: &StatementRequest,
         decision: &MysqlDecision,
     ) -> Option<DiagnosticMessage> {
-        let values = match request.values() {
+        let bind_values = match request.values() {
             Some(bound) => bound.texts.as_slice(),
             None => &[],
         };
 
         // A client may write back what it was shown, which would replace real data.
-        if decision.writes_back_redacted_text(values) {
+        if decision.writes_back_redacted_text(bind_values) {
             let denial = redacted_write_back_denial();
             return Some(DiagnosticMessage::error(
                 sqlstate::REFUSED,
@@ -35,7 +36,7 @@ impl ServerSideState {
                 denial.next_step,
             ));
         }
-        if decision.inserts_mask(values) {
+        if decision.inserts_mask(bind_values) {
             let reason = "the statement would insert a mask in place of a real value";
             let hint = format!(
                 "leave the masked columns out, or supply real values; to store this text on purpose, add {VERBATIM_COMMENT}"
@@ -43,10 +44,12 @@ impl ServerSideState {
             return Some(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint));
         }
 
-        // The edge can hide messages only in the text rows of a plain query.
+        // `SHOW WARNINGS` and maintenance statements return messages as rows. The edge can remove
+        // values from the text rows of a plain query, but not from the binary rows of a prepared
+        // one.
         let is_prepared = !matches!(request.form, RequestForm::Query);
-        let hides_rows = self.hides_warnings(decision) || maintains_masked_table(decision);
-        if is_prepared && hides_rows {
+        let must_hide_messages = self.hides_warnings(decision) || maintains_masked_table(decision);
+        if is_prepared && must_hide_messages {
             let reason = "this statement cannot be prepared, because its messages could quote data that you may not read";
             let hint = "send it as a plain query";
             return Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint));
@@ -60,15 +63,17 @@ impl ServerSideState {
             && (self.has_read_real_values || self.may_have_signaled_masked_value)
     }
 
-    /// Replaces a server message in `payload` with Writ's own text, if it could quote a masked
-    /// value. Returns `None` if the packet is malformed.
+    /// Keeps the server's errors and warnings from revealing a value that is masked for this user.
+    /// If the reply packet `payload` has a message that could quote one, the message is replaced
+    /// with Writ's own text. Returns `None` if the packet is malformed.
     pub(super) fn hide_server_message(
         &mut self,
         decision: &MysqlDecision,
         part: ReplyPart,
         payload: &mut Cow<'_, [u8]>,
     ) -> Option<()> {
-        // The server keeps warnings over some later statements, so these are never reset.
+        // A later `SHOW WARNINGS` can show the warnings of this statement, so the session remembers
+        // for good that they may contain real values.
         self.has_read_real_values |= decision.reads_real_values;
         self.may_have_signaled_masked_value |= decision.may_signal_masked_value;
 

@@ -29,8 +29,8 @@ pub(super) fn may_need_undo(decision: &MysqlDecision) -> bool {
     is_limited || !(only_inserts || is_approved)
 }
 
-/// Divides the affected rows into inserted, updated and deleted ones. `summary` is the last packet
-/// of the reply.
+/// Splits `affected`, the single row count that MySQL reports for a write, into inserted, updated
+/// and deleted rows. `summary` is the last packet of the reply, which may report duplicate keys.
 fn classify_rows(decision: &MysqlDecision, affected: u64, summary: &[u8]) -> RowChanges {
     let facts = &decision.facts;
     let inserts = facts.kinds.contains(&StatementKind::Insert);
@@ -48,16 +48,18 @@ fn classify_rows(decision: &MysqlDecision, affected: u64, summary: &[u8]) -> Row
         return RowChanges { inserted: affected, ..no_changes };
     }
 
-    // With RETURNING, the server reports only the rows that it has stored.
+    // What remains is an upsert: REPLACE, or INSERT with ON DUPLICATE KEY UPDATE. With RETURNING,
+    // the server reports only the rows that it has stored, so all of them count as updated.
     if facts.rows.has_returning {
         return RowChanges { updated: affected, ..no_changes };
     }
 
-    // The affected rows count each duplicate twice: as a new row, and as the old one. With IGNORE,
-    // the server reports the skipped rows as duplicates. Without a usable count, the largest
-    // possible one is assumed.
+    // A row with a duplicate key counts twice in `affected`: as the new row and as the old one. The
+    // reported number of duplicates is unusable with IGNORE, because it includes skipped rows.
+    // Without a usable number, assume the largest possible one.
     let duplicates = match duplicate_count(summary) {
         Some(reported) if !may_have_ignore_option(&decision.sql) => reported.min(affected),
+        // One row of a REPLACE can displace all of the others.
         _ if deletes => affected.saturating_sub(1),
         _ => affected / 2,
     };
@@ -100,9 +102,12 @@ fn measure_write(facts: &StatementFacts, rows: u64, changes: &RowChanges) -> Wri
 }
 
 impl MysqlSession {
-    /// Applies policy and its limits to the rows that a statement has changed. If policy holds the
-    /// statement for them, it is admitted again at once, because its client may be unable to repeat
-    /// it in the same session.
+    /// Checks the number of rows that a finished statement has changed, before the change commits.
+    /// Both policy and an approval can limit that number.
+    ///
+    /// A statement over a limit is refused and rolled back. If an approval could allow it, the edge
+    /// then submits it again itself, because the client may be unable to repeat it in the same
+    /// session.
     pub(super) fn check_changed_rows(&mut self, exchange: &mut Exchange, cx: &mut MysqlStep<'_>) {
         let Some(run) = &mut exchange.run else { return };
         let Some(request) = &mut exchange.request else { return };
@@ -114,16 +119,19 @@ impl MysqlSession {
             return;
         }
 
-        // Count the changed rows, and compare them with the limit of an approval.
+        // MySQL counts a replaced row twice, so derive the real number from the kinds of change.
         let summary = exchange.last_packet.as_deref().unwrap_or_default();
         let changes = classify_rows(&run.decision, run.rows, summary);
         let written_rows = changes.inserted.saturating_add(changes.updated);
         run.rows = written_rows.max(changes.deleted);
+        // `meter.check` is set if the statement was approved for a limited number of rows. Record
+        // in it whether the statement stayed within that limit.
         if let Some(check) = &mut meter.check {
             self.enforcer.admission.approved.complete_row_limit_check(check, None, run.rows);
         }
 
-        // Policy reviews the measurement.
+        // The statement may have changed more than predicted, so policy reviews it again. The meter
+        // keeps the result for `enforce_row_limits`.
         let measurement = measure_write(facts, run.rows, &changes);
         let review =
             self.gate.review_write(&run.decision, measurement, request.undone.as_ref(), cx.now);

@@ -366,9 +366,10 @@ impl MysqlSession {
         );
     }
 
-    /// Returns the decision on a request under the current inputs, and caches it in `request`.
+    /// Returns policy's decision on the statement of `request`, and caches it there. The decision
+    /// of a prepared statement is also cached for its later executions.
     fn decide(&mut self, request: &mut StatementRequest, now: Timestamp) -> Arc<MysqlDecision> {
-        // A cached decision stays valid until one of its inputs changes.
+        // The version changes whenever an input of decisions does, such as policy or the catalog.
         let version = self.gate.version();
         if let Some(decided) = &request.decided
             && decided.version == version
@@ -376,7 +377,8 @@ impl MysqlSession {
             return Arc::clone(&decided.decision);
         }
 
-        // A prepared statement keeps the database and the character set that it was prepared under.
+        // The server resolves the names in a prepared statement with the default database and the
+        // character set that it was prepared under, so the edge must do the same.
         let prepared = match &request.form {
             RequestForm::Execute(id, _) => self.prepared.get_mut(id),
             RequestForm::Query | RequestForm::Prepare => None,
@@ -390,7 +392,8 @@ impl MysqlSession {
         let decision = self.gate.decide(&request.text, names, request.undone.as_ref(), now);
         request.decided = Some(VersionedDecision { version, decision: Arc::clone(&decision) });
 
-        // Later executions reuse the decision, unless it depends on a run that was rolled back.
+        // If this execution was rolled back (`undone`), the decision reflects the rows that it
+        // changed. Such a decision does not apply to later executions.
         if request.undone.is_none()
             && let Some(prepared) = prepared
         {

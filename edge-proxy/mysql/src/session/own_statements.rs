@@ -16,8 +16,10 @@ fn calls(decision: &MysqlDecision, function: &str) -> bool {
 }
 
 impl ServerSideState {
-    /// Returns the refusal of a statement whose call of `ROW_COUNT()` or `FOUND_ROWS()` would
-    /// report on one of the edge's own statements instead of the client's.
+    /// Refuses a statement that would get a wrong result from `ROW_COUNT()` or `FOUND_ROWS()`.
+    ///
+    /// These functions describe the previous statement, but the edge sends statements of its own
+    /// between the client's. Returns the error for the client, or `None` if the results are right.
     pub(super) fn find_overwritten_count(
         &self,
         request: &StatementRequest,
@@ -25,13 +27,15 @@ impl ServerSideState {
     ) -> Option<DiagnosticMessage> {
         let facts = &decision.facts;
         let is_row_count_lost = if self.replaced_row_count.is_some() {
-            // The saved count can be written only into a plain query, because the server keeps the
-            // text of a prepared statement or a definition.
+            // The edge has saved the client's count, and can write it into the SQL in place of the
+            // call. That works only for a plain query, because the server would keep the text of a
+            // prepared statement or a definition, and reuse the number later.
             let is_plain_query = matches!(request.form, RequestForm::Query);
             let is_ddl = !facts.ddl.kinds.is_empty();
             !is_plain_query || is_ddl
         } else {
-            // The edge's savepoint before a counted change overwrites the count.
+            // The count is still intact, but is lost if the edge sends a SAVEPOINT first. It does
+            // so before a write whose rows it counts and may have to roll back.
             let is_counted = decision.is_measured || decision.policy.limits.needs_output_counting();
             facts.changes_rows() && is_counted && may_need_undo(decision)
         };

@@ -26,14 +26,21 @@ use crate::wire::reply::{AUTOCOMMIT, IN_TRANSACTION, ReplyPart, ReplyReader, par
 const INTERRUPTED_SQLSTATE: &str = "70100";
 
 impl MysqlSession {
-    /// Checks that no DDL of this edge has changed what a masked statement reads, between its
-    /// decision and its reply (E3). Returns false while the catalog is being read.
+    /// Checks that a query's masks still fit its tables when its reply starts (E3). The edge masks
+    /// columns by rewriting the SQL according to its catalog (its copy of the table definitions),
+    /// and DDL through this edge may have changed those since. If so, the query is marked as
+    /// refused.
+    ///
+    /// Returns `Ok(true)` if the reply can be processed, whether refused or not. Returns
+    /// `Ok(false)` if the caller must try again after the catalog is reloaded. An error ends the
+    /// session.
     pub(super) fn confirm_catalog(
         &mut self,
         exchange: &mut Exchange,
         cx: &mut MysqlStep<'_>,
     ) -> Result<bool, SessionFailure> {
-        // Only the reply to the client's statement is checked, and only once.
+        // Only the reply to the client's statement is checked. `decided_under` is set only if that
+        // statement needs the check, and is cleared below so that it happens once.
         if !exchange.is_awaiting(ExchangeStep::Statement) {
             return Ok(true);
         }
@@ -71,13 +78,19 @@ impl MysqlSession {
         Ok(true)
     }
 
-    /// Handles one packet of the server's reply to the current step. An error ends the session.
+    /// Handles one packet from the server. An exchange is a queue of commands ("steps"), some from
+    /// the client and some added by the edge, and the packet is part of the reply to the current
+    /// one.
+    ///
+    /// Updates the edge's view of the server's state, and then passes the packet to the handler for
+    /// that kind of step. An error ends the session.
     pub(super) fn on_reply_packet(
         &mut self,
         exchange: &mut Exchange,
         payload: Cow<'_, [u8]>,
         cx: &mut MysqlStep<'_>,
     ) -> Result<(), SessionFailure> {
+        // The reader tracks the position in the reply, and so knows what kind of packet this is.
         let awaited = exchange.awaited.as_mut().ok_or_else(invalid_reply_failure)?;
         let step = awaited.step;
         let part = awaited.reader.advance(&payload).ok_or_else(invalid_reply_failure)?;
@@ -90,7 +103,8 @@ impl MysqlSession {
         let is_autocommit = self.server.status & AUTOCOMMIT != 0;
         match part {
             ReplyPart::End { status, .. } => self.server.status = status,
-            // An error has no status, and the failed statement may have begun a transaction.
+            // An error packet has no status flags. Without autocommit, even a failed statement may
+            // have begun a transaction, so assume that it has.
             ReplyPart::Error if step == ExchangeStep::Statement && !is_autocommit => {
                 self.server.status |= IN_TRANSACTION
             }
@@ -125,13 +139,16 @@ impl MysqlSession {
                     self.send_to_client(&payload, cx);
                 }
             }
+            // self.on_own => The remaining steps are the edge's own statements.
             _ => self.on_own_step_packet(exchange, step, part, payload)?,
         }
 
         Ok(())
     }
 
-    /// Handles one packet of the reply to a statement that the edge has added.
+    /// Handles one packet of the reply to `step`, a statement that the edge has added before or
+    /// after the client's own. The client does not normally see this reply. An error ends the
+    /// session.
     fn on_own_step_packet(
         &mut self,
         exchange: &mut Exchange,
@@ -141,7 +158,8 @@ impl MysqlSession {
     ) -> Result<(), SessionFailure> {
         match part {
             ReplyPart::Error => match step {
-                // Nothing has changed yet, so the error can stand for that of the statement.
+                // These steps precede the client's statement, so nothing has changed yet. Skip the
+                // remaining steps, and give the client this error as the reply to its statement.
                 ExchangeStep::PrepareAgain
                 | ExchangeStep::Savepoint
                 | ExchangeStep::DisableAutocommit => {
@@ -149,10 +167,13 @@ impl MysqlSession {
                     note_server_error(exchange, &payload);
                     exchange.last_packet = Some(payload.into_owned());
                 }
-                // The table may then have data, so the statement is held.
+                // This query checks whether the client's statement would discard data. If it fails,
+                // the default answer stands: data may be lost, so an approval is needed.
                 ExchangeStep::CheckData => {}
+                // return Err => After any other failure, the state of the session is unknown.
                 _ => return Err(own_statement_failure(&payload)),
             },
+            // Keep the row for `finish_own_step`. The query has also overwritten `FOUND_ROWS()`.
             ReplyPart::Row => {
                 exchange.own_row = parse_text_row(&payload);
                 self.server.has_own_query = true;
@@ -167,7 +188,8 @@ impl MysqlSession {
         Ok(())
     }
 
-    /// Acts on the successful end of a statement that the edge has added.
+    /// Acts on the success of `step`, a statement that the edge has added before or after the
+    /// client's own. An error ends the session.
     fn finish_own_step(
         &mut self,
         step: ExchangeStep,
@@ -177,7 +199,10 @@ impl MysqlSession {
         let is_in_transaction = self.server.status & IN_TRANSACTION != 0;
 
         match step {
-            // A savepoint has no effect outside a transaction, so the edge starts its own.
+            // The edge sets a savepoint so that it can undo the client's write. A savepoint has no
+            // effect outside a transaction, so in that case the edge starts a transaction of its
+            // own next.
+            // exchange => Remember which of the two ways to undo the write is now in place.
             ExchangeStep::Savepoint if is_autocommit && !is_in_transaction => {
                 exchange.steps.push_front(ExchangeStep::DisableAutocommit);
             }
@@ -224,8 +249,10 @@ impl MysqlSession {
         Ok(())
     }
 
-    /// Screens, counts and relays one packet of the reply to the client's statement. Returns `None`
-    /// if the packet is malformed.
+    /// Relays one packet of the reply to the client's statement, after hiding sensitive values in
+    /// it and applying the statement's limits. Returns `None` if the packet is malformed.
+    ///
+    /// `part` is the kind of the packet, and `is_last` is true if it ends the reply.
     fn on_statement_packet(
         &mut self,
         exchange: &mut Exchange,
@@ -244,7 +271,8 @@ impl MysqlSession {
             cx.out.values_screened += screened_count;
         }
 
-        // Rows count against the statement's limits. A row that exceeds one cancels the statement.
+        // Each row counts against the statement's limits. `count_row` sets `run.refusal` if this
+        // row exceeds one, and the server is then told to stop.
         match part {
             ReplyPart::Row if run.refusal.is_none() => {
                 count_row(&mut self.enforcer, run, payload.len() as u64);
@@ -257,14 +285,15 @@ impl MysqlSession {
             _ => {}
         }
 
-        // Record what the client learns. After a refusal it gets no more of the reply, but it can
-        // still read the warnings that the last packet reports.
+        // Record for the audit log which sensitive values the client sees. After a refusal it gets
+        // no more rows, but it can still read the warnings that the last packet announces.
         let is_refused = exchange.run.as_ref()?.refusal.is_some();
         if is_last || !is_refused {
             collect_disclosures(&mut self.enforcer, exchange, part, &payload, cx)?;
         }
 
-        // The last packet is held back until the steps after the statement are done.
+        // The last packet tells the client that the statement is complete. It is held back until
+        // the edge has done its follow-up steps, which may still roll the statement back.
         if is_last {
             exchange.last_packet = Some(payload.into_owned());
             self.plan_steps_after_statement(exchange, cx);

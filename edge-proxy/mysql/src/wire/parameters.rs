@@ -145,6 +145,10 @@ impl ParameterState {
 
     /// Reads the parameter values from an execute packet, after its statement id. Returns `None` if
     /// the packet is malformed.
+    ///
+    /// Returns the values in two forms: encoded again for the server, and as text for the edge's
+    /// checks. A client can send a long value ahead in separate packets. Those values are taken
+    /// from `self.long_data`, and included in the result like any other.
     pub fn read_values(&mut self, payload: &[u8]) -> Option<BoundValues> {
         let mut fields = FieldReader(payload);
         let count = usize::from(self.count);
@@ -163,7 +167,7 @@ impl ParameterState {
             self.types = fields.bytes(2 * count)?.to_vec();
         }
 
-        let mut values = Vec::new();
+        let mut encoded_values = Vec::new();
         let mut texts = Vec::with_capacity(count);
         let mut numeric = Vec::with_capacity(count);
         for parameter_id in 0..self.count {
@@ -171,7 +175,8 @@ impl ParameterState {
             let parameter_type = ParameterType::at(&self.types, index)?;
             numeric.push(parameter_type.is_numeric());
 
-            // A value that was sent ahead overrides the NULL bit.
+            // The server gets an updated bitmap, in which a bit is set exactly if no value follows.
+            // A value that was sent ahead overrides the client's NULL bit.
             let sent_ahead = long_data.get(&parameter_id).map(Vec::as_slice);
             let null_byte = null_bitmap.get_mut(index / 8)?;
             let null_bit = 1 << (index % 8);
@@ -186,12 +191,13 @@ impl ParameterState {
 
             // The value is encoded again for the server, and converted to text for the edge.
             let value = parameter_type.read_value(sent_ahead, &mut fields)?;
-            parameter_type.put_value(&mut values, value);
+            parameter_type.put_value(&mut encoded_values, value);
             texts.push(parameter_type.encoding.to_text(value, parameter_type.is_unsigned));
         }
 
-        // The server always gets the types, so that its packet depends on no earlier one (E1).
-        let encoded = [&null_bitmap[..], &[TYPES_FOLLOW], &self.types, &values].concat();
+        // The types are always included, so that the server cannot read the values with other types
+        // than the edge did (E1).
+        let encoded = [&null_bitmap[..], &[TYPES_FOLLOW], &self.types, &encoded_values].concat();
         Some(BoundValues { encoded, texts, numeric })
     }
 }

@@ -164,13 +164,17 @@ pub enum ReplyReader {
 }
 
 impl ReplyReader {
-    /// Advances past one packet and returns its meaning. Returns `None` if the packet is not valid
-    /// at this position. A request for one of the client's files is never valid.
+    /// Classifies the next packet of a server's reply, and moves this state machine past it. MySQL
+    /// packets do not name their type, so their meaning depends on the position in the reply.
+    ///
+    /// Returns `None` if the packet is not valid at this position. A server's request for one of
+    /// the client's files (`LOAD DATA LOCAL`) is never valid.
     pub fn advance(&mut self, payload: &[u8]) -> Option<ReplyPart> {
         let header = *payload.first()?;
         let is_ok = header == OK_HEADER;
         let is_error = header == ERROR_HEADER;
-        // A row can start with the same byte, but only before a value of 16 MiB.
+        // A row can start with the EOF byte too, but only as the length prefix of a value of at
+        // least 16 MiB. A short packet is therefore never a row.
         let is_eof = header == EOF_HEADER && payload.len() < 9;
 
         let (part, next_state) = match *self {
@@ -189,7 +193,8 @@ impl ReplyReader {
                 (ReplyPart::ColumnCount, Self::Columns(column_count))
             }
 
-            // One EOF packet ends the column definitions, and another one ends the rows.
+            // `Columns(n)` expects `n` more column definitions. One EOF packet ends the
+            // definitions, and another one ends the rows.
             Self::Columns(0) if is_eof => (ReplyPart::Metadata, Self::Rows),
             Self::Columns(0) => return None,
             Self::Columns(remaining) => (ReplyPart::Column, Self::Columns(remaining - 1)),

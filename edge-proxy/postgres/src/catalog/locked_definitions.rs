@@ -134,8 +134,11 @@ fn fill_omitted_views(
     omitted
 }
 
-/// Fills in the omitted bodies and argument defaults of functions, and returns the OIDs of those
-/// functions. Each is copied from `before` if its version is unchanged, or else gets a placeholder.
+/// Fills in the function bodies and argument defaults that the catalog query had to omit, because
+/// another session had locked an object that they reference. Returns the OIDs of those functions.
+///
+/// A definition is copied from the previous catalog, `before`, if `versions` shows that it has not
+/// changed. Otherwise it becomes invalid SQL, so that the analysis of its callers fails closed.
 fn fill_omitted_functions(
     functions: &mut [FunctionBody],
     versions: &DefinitionVersions,
@@ -143,7 +146,8 @@ fn fill_omitted_functions(
 ) -> BTreeSet<u32> {
     let mut omitted = BTreeSet::new();
     for function in functions {
-        // An unparsed body is its author's source, which may happen to equal the placeholder.
+        // The query marks an omission with `OMITTED_DEFINITION`. Only a parsed body can be omitted.
+        // Any other body is its author's source text, which could equal the marker by chance.
         let lacks_body = function.parsed && function.body.as_deref() == Some(OMITTED_DEFINITION);
         let lacks_defaults = function.defaults.as_deref() == Some(OMITTED_DEFINITION);
         if !lacks_body && !lacks_defaults {

@@ -317,8 +317,10 @@ pub fn parse_partial_catalog(
     parse_catalog_with_built_ins(json, before, BuiltInObjects::default())
 }
 
-/// Parses the JSON result of a catalog query that left out `built_ins`, and adds those to it.
-/// Definitions that the query omitted are copied from the catalog `before`, where possible.
+/// Builds the edge's copy of a database's catalog from `json`, the result of the catalog query.
+/// That query left out PostgreSQL's built-in objects, which the caller supplies in `built_ins`.
+///
+/// `before` is the previous catalog, if there is one.
 pub fn parse_catalog_with_built_ins(
     json: &str,
     before: Option<&Catalog>,
@@ -339,10 +341,13 @@ pub fn parse_catalog_with_built_ins(
     relations.sort_by_key(|relation| relation.oid);
     functions.sort_by_key(|function| function.oid);
 
+    // Implicit code is code that can run without being named in a statement, such as a trigger.
     let mut implicit_code = match parsed.implicit_code {
         Some(code_json) => Some(code_json.into_model()?),
         None => None,
     };
+    // The query omits a definition if another session has locked an object that it references. Copy
+    // those definitions from the previous catalog, where possible.
     let omitted = locked_definitions::fill_omitted_definitions(
         &mut relations,
         implicit_code.as_mut(),
@@ -408,12 +413,23 @@ fn function_from_row(row: FunctionRow) -> Result<Function, CatalogError> {
     Ok(Function { oid, schema, name, language, volatility, security_definer })
 }
 
-/// Parses the text-format row returned by [`NAME_RESOLUTION_QUERY`].
+/// Parses the row returned by [`NAME_RESOLUTION_QUERY`], which reads the session state that
+/// determines what the names in a statement refer to: the role, the search path and the temporary
+/// tables. Lists are JSON, and most columns are hex-encoded because the client encoding is not
+/// known yet.
 pub fn parse_name_resolution_row(
     columns: &[Option<&[u8]>],
 ) -> Result<NameResolutionRow, CatalogError> {
-    let [role, search_path, strings, temp_relations, setting, temp_active, login, encoding] =
-        columns
+    let [
+        role,
+        search_path,
+        conforming_strings,
+        temp_relations,
+        path_setting,
+        temp_with_code,
+        login_setting,
+        encoding,
+    ] = columns
     else {
         return Err(CatalogError::Columns { found: columns.len() });
     };
@@ -423,18 +439,20 @@ pub fn parse_name_resolution_row(
     let search_path_json = decode_hex_column(2, *search_path)?;
     let search_path: Vec<String> = serde_json::from_str(&search_path_json).map_err(json_error)?;
 
-    // A schema is missing if the setting names it and the effective path lacks it. Implicit schemas
-    // do not count: most databases have no schema named after the role.
+    // PostgreSQL silently leaves a schema out of the effective path if it cannot be used. Find
+    // those schemas by comparing that path with the `search_path` setting. Implicit schemas do not
+    // count: most databases have no schema named after the role.
     let is_implicit =
         |schema: &str| matches!(schema, "$user" | "pg_catalog") || schema.starts_with("pg_temp");
-    let path_setting = decode_hex_column(5, *setting)?;
+    let path_setting = decode_hex_column(5, *path_setting)?;
     let mut missing_schemas =
         writ_postgres::parse_search_path(&path_setting).ok_or(CatalogError::Text { column: 5 })?;
     missing_schemas.retain(|schema| !is_implicit(schema) && !search_path.contains(schema));
 
-    // A login role without a setting of its own has the default path. `$user` means the role.
-    let login_setting = match login {
-        Some(_) => decode_hex_column(7, *login)?,
+    // Find the path that is configured for the login role. A role without a setting of its own has
+    // the default path, and `$user` stands for the role's name.
+    let login_setting = match login_setting {
+        Some(_) => decode_hex_column(7, *login_setting)?,
         None => DEFAULT_SEARCH_PATH.to_owned(),
     };
     let mut login_path =
@@ -445,10 +463,10 @@ pub fn parse_name_resolution_row(
         }
     }
 
-    let standard_conforming_strings = decode_text_column(3, *strings)? == "on";
+    let standard_conforming_strings = decode_text_column(3, *conforming_strings)? == "on";
     let temp_relations_json = decode_hex_column(4, *temp_relations)?;
     let temp_relations = serde_json::from_str(&temp_relations_json).map_err(json_error)?;
-    let temp_with_code_json = decode_hex_column(6, *temp_active)?;
+    let temp_with_code_json = decode_hex_column(6, *temp_with_code)?;
     let temp_with_code = serde_json::from_str(&temp_with_code_json).map_err(json_error)?;
     let client_encoding = decode_text_column(8, *encoding)?.to_owned();
 

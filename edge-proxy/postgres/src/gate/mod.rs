@@ -168,8 +168,10 @@ impl PostgresDecision {
         Self { rewritten, qualified: other.qualified.clone(), mask_write_backs, parameters, ..same }
     }
 
-    /// Copies this decision for the SQL `text`, whose audit profile is `profile`. `sent` is the SQL
-    /// to send in its place, if any.
+    /// Copies this decision for another SQL string, `text`, that it also applies to. `profile`
+    /// describes that string for the audit log.
+    ///
+    /// `sent` is the SQL that the server gets in place of `text`, if the edge has to change it.
     #[inline]
     fn copy_with_text(
         &self,
@@ -177,7 +179,8 @@ impl PostgresDecision {
         sent: Option<Box<[u8]>>,
         profile: EncodedStatement,
     ) -> Self {
-        // `sent` has the same kind of change as the original: either masks or qualified names.
+        // The edge changes SQL either to mask columns (`rewritten`) or to add schemas to names
+        // (`qualified`). `sent` goes into the same field that this decision uses.
         let (rewritten, qualified) =
             if self.rewritten.is_some() { (sent, None) } else { (None, sent) };
 

@@ -174,12 +174,19 @@ impl MessageRedactor<'_> {
         Self { depth: self.depth + 1, ..self }.redact(text)
     }
 
-    /// Collects the replacements for `text`, which is prose with embedded structured values.
-    /// Returns false if too many documents in it fail to parse.
+    /// Finds the sensitive parts of a server message, and appends a replacement for each to
+    /// `replacements`. `text` is prose that may embed structured values, such as JSON or a row.
+    /// Those values are redacted field by field, and the prose between them is scanned as plain
+    /// text.
+    ///
+    /// Returns false if it gives up because too many apparent documents fail to parse. The caller
+    /// must then redact the whole message.
     fn collect_replacements(self, text: &str, replacements: &mut Vec<Replacement>) -> bool {
         /// The characters that can start JSON, an array, a row, an hstore or XML.
         const OPENING_CHARS: [char; 5] = ['{', '[', '(', '"', '<'];
 
+        // `search_from` passes every opening character that has been tried. `prose_start` stays at
+        // the end of the last structured value, so it marks the text that is not yet redacted.
         let mut search_from = 0;
         let mut prose_start = 0;
         let mut failure_count = 0;
@@ -189,8 +196,8 @@ impl MessageRedactor<'_> {
         {
             let start = search_from + offset;
             let Some(end) = self.redact_structured(text, start, replacements) else {
-                // The character belongs to the prose. Attempts to parse a document are expensive,
-                // so their failures are limited.
+                // No structured value starts here, so the character is part of the prose. Trying to
+                // parse a document is expensive, so the number of failed attempts is limited.
                 if may_start_document(text, start) {
                     failure_count += 1;
                 }
@@ -211,8 +218,11 @@ impl MessageRedactor<'_> {
         true
     }
 
-    /// Redacts the structured value at `start` and returns its end, or returns `None` if no known
-    /// format starts there.
+    /// Tries to parse a structured value (hstore, XML, JSON, or a row or array literal) at byte
+    /// `start` of the message `text`, and appends replacements for its sensitive parts to
+    /// `replacements`.
+    ///
+    /// Returns the position after the value, or `None` if no known format starts there.
     fn redact_structured(
         self,
         text: &str,
@@ -224,6 +234,7 @@ impl MessageRedactor<'_> {
         let document = match first_byte {
             b'"' => documents::parse_hstore(text, start),
             b'<' => return self.redact_xml_element(text, start, replacements),
+            // None => A parenthesis can start only a row, which is handled below.
             b'(' => None,
             _ => documents::parse_json(text, start),
         };
@@ -336,7 +347,9 @@ impl MessageRedactor<'_> {
         }
     }
 
-    /// Redacts the fields of an object. Each is given by the range of its key, and its value.
+    /// Appends replacements for the sensitive fields of an object in the message `text`. Each entry
+    /// of `fields` has the range of a key in `text`, and the value under that key. With
+    /// `redacts_all`, every field is redacted.
     fn redact_fields(
         self,
         text: &str,
@@ -351,17 +364,19 @@ impl MessageRedactor<'_> {
             self.should_redact(&name, value.trim_matches('"'), is_beside_personal)
         };
 
-        // As in classification, an unclassified field next to personal data is sensitive too.
+        // Some names are sensitive only next to personal data. The first pass therefore finds out
+        // whether any field is sensitive by itself, and the second one uses that answer.
         let has_personal_data = fields.iter().any(|(key, field)| is_sensitive(key, field, false));
         for (key, field) in fields {
-            let hides_field = redacts_all || is_sensitive(key, field, has_personal_data);
+            let is_hidden_by_name = redacts_all || is_sensitive(key, field, has_personal_data);
 
-            // A detector may recognize a value only together with its key, as in `"card": 4111…`.
+            // The content detector may recognize a value only together with its key, as in `"card":
+            // 4111…`, so it scans the whole pair. A match that lies within the key is ignored.
             let pair = key.start..field.range.end;
             let overlaps_value = |detected: Range<usize>| detected.end > field.range.start;
             let is_detected =
                 field.is_scalar() && self.find_sensitive_ranges(text, pair).any(overlaps_value);
-            self.redact_node(text, field, hides_field || is_detected, replacements);
+            self.redact_node(text, field, is_hidden_by_name || is_detected, replacements);
         }
     }
 

@@ -88,13 +88,19 @@ impl ApprovalSupport for PolicyGate {
         })
     }
 
+    /// Checks whether a statement that awaits approval may have a dry run. A dry run executes it on
+    /// another connection and rolls it back, to count the rows that it would change.
+    ///
+    /// Returns the obstacles that must still be ruled out on that connection, or else the reason
+    /// why there can be no dry run.
     fn check_dry_run(&self, decision: &PostgresDecision) -> Result<Vec<DryRunObstacle>, String> {
         if self.evaluator.may_reference_temp_relation(decision) {
             let reason = "it may use a temporary table, which no other connection can see";
             return Err(reason.to_owned());
         }
 
-        // The scope lists what a dry run would read. It exists only if a rollback undoes the run.
+        // Find out what the run would read. This fails if a rollback would not undo all of its
+        // effects.
         let sql = String::from_utf8_lossy(&decision.text);
         let analyzed = self.evaluator.with_impact_context(|context| {
             writ_postgres::dry_run_scope(&sql, &decision.facts, context)
@@ -105,12 +111,13 @@ impl ApprovalSupport for PolicyGate {
             None => return Err("the requester's masks are not known".to_owned()),
         };
 
-        // A change that is rolled back can still leak information about masked values.
+        // The requester could learn about masked values from the outcome, even after the rollback.
         if decision.guesses_per_row > 0 {
             return Err("it changes or tests columns that are masked for the requester".to_owned());
         }
 
-        // A count answers a query, so the requester must be allowed to run that query unapproved.
+        // The row count says as much as a SELECT of the same data. Describe such a SELECT, and ask
+        // policy whether the requester could run it without an approval.
         let query = StatementFacts {
             kinds: [StatementKind::Select].into(),
             statements: 1,

@@ -118,8 +118,10 @@ impl BasisInputs<'_> {
     }
 }
 
-/// Returns a digest of the definitions of the objects that a statement depends on. The server may
-/// list them in any order.
+/// Returns a digest of the definitions of the database objects that a statement depends on. An
+/// approval is tied to this digest, so it no longer applies once one of those objects changes.
+///
+/// The digest does not depend on the order in which the server lists the objects.
 fn digest_objects(catalog: &Catalog, dependencies: &CatalogDependencies<'_>) -> [u8; 32] {
     let CatalogDependencies { relations, functions, operators, casts, domains } = dependencies;
     let versions = &catalog.implicit_code().versions;
@@ -131,11 +133,13 @@ fn digest_objects(catalog: &Catalog, dependencies: &CatalogDependencies<'_>) -> 
         let (code, defaults) = version.split_once('|').unwrap_or((version, ""));
         parts.insert(DigestBuilder::new("relation").field(relation).field(code).field(defaults));
 
+        // A hook is code that is attached to the relation.
         for hook in catalog.relation_hooks(*oid) {
             parts.insert(DigestBuilder::new("hook").field(hook));
         }
 
-        // Another table's foreign key counts only if it has an action, such as CASCADE.
+        // The list includes other tables' foreign keys to this relation. Such a key counts only if
+        // it has an action, such as CASCADE, through which a write here can change that table.
         for constraint in catalog.constraints(*oid) {
             if constraint.relation == *oid || constraint.has_action {
                 parts.insert(DigestBuilder::new("constraint").field(constraint));

@@ -21,13 +21,18 @@ use crate::policy_gate::StatementEvaluator;
 use crate::{disclosure, secrets, stop_session};
 
 impl StatementEvaluator {
-    /// Decides the SQL `text`. `row_estimate` is the planner's answer, if it was asked for one.
+    /// Analyzes the SQL `text`, and decides whether policy allows it, denies it or requires an
+    /// approval. The result also has any rewritten SQL, and the statement's audit details.
+    ///
+    /// `row_estimate` is `None` if the planner was not asked how many rows the statement affects,
+    /// `Some(None)` if it gave no answer, and `Some(Some(rows))` otherwise.
     pub(super) fn decide(
         &self,
         text: &[u8],
         row_estimate: Option<Option<u64>>,
         now: Timestamp,
     ) -> PostgresDecision {
+        // If it is not known which columns are hidden from this user, nothing may run.
         let masks = match &self.scope.masks {
             Ok(masks) => masks,
             Err(denial) => return self.refuse_for_mask_error(text, denial.clone()),
@@ -46,7 +51,9 @@ impl StatementEvaluator {
             return decision;
         }
 
-        // Policy is evaluated on the analyzed facts. `source` says if its answer came from a cache.
+        // Analysis reduces the SQL to its "facts" (the tables, columns and functions that it uses),
+        // and the closure supplies policy's verdict on them. It also sets `source`, which has the
+        // complete decision on earlier SQL with the same facts, if the verdict came from the cache.
         let analysis = request.analyze(sql);
         let mut source = DecisionSource::default();
         let outcome = request.decide_analyzed(sql, &analysis, |facts| {
@@ -55,11 +62,12 @@ impl StatementEvaluator {
             policy
         });
 
-        // Row estimates and hints can differ for the same facts, so they rule out any reuse.
-        let may_share = row_estimate.is_none()
+        // Copying that earlier decision is cheaper than building a new one. It is not valid if a
+        // row estimate or a hint (such as a bind value) is involved, because the facts omit those.
+        let may_reuse = row_estimate.is_none()
             && !self.inputs.state().policies.needs_row_estimates()
             && request.names.hints == StatementHints::default();
-        if may_share
+        if may_reuse
             && let Some(cached) = &source.cached
             && let Some(decision) = self.reuse_decision(cached, sql, &outcome, masks)
         {
@@ -88,8 +96,11 @@ impl StatementEvaluator {
         Some(decision)
     }
 
-    /// Decides a call that the edge answers itself, or returns `None` if `text` is no such call.
-    /// The server gets SQL that the edge wrote, and nothing of the client's.
+    /// Decides `text` if it is one of the special calls that the edge implements itself. Returns
+    /// `None` for any other SQL, which must be analyzed as usual.
+    ///
+    /// Such a call is not analyzed. Each kind has fixed `facts` that describe it to policy, and
+    /// `replacement` SQL that the edge writes. The server gets none of the client's text.
     fn decide_call_answered_by_edge(
         &self,
         text: &str,
@@ -120,6 +131,7 @@ impl StatementEvaluator {
 
         let mut decision =
             self.decide_on_facts(text.as_bytes(), facts, None, request, row_estimate);
+        // `qualified` is the SQL that is sent in place of the client's.
         decision.qualified = Some(sql_bytes(replacement));
         decision.stop_request = stop_request;
         Some(decision)
@@ -197,19 +209,26 @@ impl StatementEvaluator {
         }
     }
 
-    /// Returns policy's decision on these facts, and its source.
+    /// Returns policy's verdict on the `facts` of the statement `text`: the tables, columns and
+    /// functions that it uses.
+    ///
+    /// The `DecisionSource` has the encoded inputs of the evaluation for the audit record, and the
+    /// cache entry if there was one. It is empty if the statement was refused without asking
+    /// policy.
     fn evaluate_policy(
         &self,
         request: &DecisionRequest<'_>,
         text: &[u8],
         facts: &StatementFacts,
     ) -> (Decision, DecisionSource) {
-        // If an earlier run was rolled back, its measured changes correct the predicted facts.
+        // This statement may be the retry of a run that was rolled back because of what it changed.
+        // The changes that were measured then replace the predicted ones.
         let undone_changes = self.rolled_back_changes(text);
         let corrected_facts = undone_changes.and_then(|changes| changes.correct_facts(facts));
         let facts = corrected_facts.as_ref().unwrap_or(facts);
 
-        // These refusals take precedence over policy.
+        // Refuse without asking policy if the edge's inputs are out of date, or if the session's
+        // database role is not set up correctly for one of the tables.
         if let Some(refusal) = self.refuse_if_stale(facts) {
             return (refusal, DecisionSource::default());
         }
@@ -217,11 +236,11 @@ impl StatementEvaluator {
             return (refusal, DecisionSource::default());
         }
 
-        // The same facts get the same decision, unless an estimate or a rolled-back row count is
-        // involved.
+        // Equal facts get equal verdicts, so the cache is keyed by facts. It cannot be used if the
+        // verdict may also depend on an estimated or a measured number of rows.
         let RequestContext { rows_expected, rows_undone, .. } = request.policy.context;
-        let depends_on_text = rows_expected.is_some() || rows_undone.is_some();
-        if !depends_on_text && let Some(cached) = self.scope.get_by_facts(facts) {
+        let has_row_count = rows_expected.is_some() || rows_undone.is_some();
+        if !has_row_count && let Some(cached) = self.scope.get_by_facts(facts) {
             let policy = Decision::clone(&cached.policy);
             let source = DecisionSource { inputs: cached.inputs.clone(), cached: Some(cached) };
             return (policy, source);
@@ -234,8 +253,12 @@ impl StatementEvaluator {
         (policy, DecisionSource { inputs: Some(inputs), cached: None })
     }
 
-    /// Decides on facts alone, without analyzing `text`. For an EXECUTE, `outer` is the decision on
-    /// its own SQL, whose rewrite is kept.
+    /// Decides a statement from `facts` (the tables, columns and functions that it uses) that the
+    /// caller supplies, instead of analyzing `text`.
+    ///
+    /// For an EXECUTE, `facts` includes those of the prepared statement, and `outer` is the
+    /// decision on the EXECUTE's own SQL. `row_estimate` is the planner's answer, if it was asked
+    /// for one.
     fn decide_on_facts(
         &self,
         text: &[u8],
@@ -244,20 +267,22 @@ impl StatementEvaluator {
         request: &DecisionRequest<'_>,
         row_estimate: Option<Option<u64>>,
     ) -> PostgresDecision {
-        let (mut evaluated, source) = self.evaluate_policy(request, text, &facts);
+        let (on_facts, source) = self.evaluate_policy(request, text, &facts);
 
-        // A deployment's guard has read the SQL, which the facts do not replace. The outer decision
-        // therefore stands, unless the facts are denied.
+        // In a deployment (an approved run of a migration tool), the verdict also depends on a
+        // check of the SQL itself, which only `outer` has had. That verdict is kept, unless the
+        // facts are denied.
         let is_deployment = request.policy.context.deployment().is_some();
-        let is_denied = matches!(evaluated.verdict, Verdict::Deny(_));
-        if is_deployment
-            && !is_denied
-            && let Some(outer) = outer
-        {
-            evaluated = Decision::clone(&outer.policy);
-        }
-        let (policy, sqlstate) = request.apply_session_rules(&facts, evaluated);
+        let is_denied = matches!(on_facts.verdict, Verdict::Deny(_));
+        let chosen = match outer {
+            Some(outer) if is_deployment && !is_denied => Decision::clone(&outer.policy),
+            _ => on_facts,
+        };
 
+        // The session has rules of its own, which can add limits or deny the statement.
+        let (policy, sqlstate) = request.apply_session_rules(&facts, chosen);
+
+        // If the EXECUTE's own SQL was rewritten to mask columns, that rewrite still applies.
         let mut outcome = DecisionOutcome::new(facts, policy, sqlstate);
         if let Some(outer) = outer
             && let Some(sql) = &outer.rewritten
@@ -268,8 +293,11 @@ impl StatementEvaluator {
         self.build_decision(text, None, outcome, source.inputs, request, row_estimate)
     }
 
-    /// Completes `outcome` with everything that the session needs to enforce and record it.
-    /// `inputs` are the inputs to policy evaluation, encoded for the audit record.
+    /// Turns `outcome`, which has policy's verdict on the statement `text`, into the complete
+    /// decision that the session enforces and records.
+    ///
+    /// `inputs` has what policy was given, encoded for the audit record. `row_estimate` is the
+    /// planner's answer, if it was asked for one.
     fn build_decision(
         &self,
         text: &[u8],
@@ -282,11 +310,14 @@ impl StatementEvaluator {
         let DecisionRequest { catalog, names, masks, sensitive, .. } = *request;
         let policies = &self.inputs.state().policies;
 
+        // A refusal because the edge's inputs are out of date is temporary, and its SQLSTATE says
+        // so.
         if staleness::is_stale_refusal(&outcome.decision) {
             outcome.sqlstate = sqlstate::UNAVAILABLE;
         }
 
-        // This build exists to test the second barrier, the database role's privileges, on its own.
+        // Only in a test build: let everything through unchanged, to check that the privileges of
+        // the database role protect the data even without the edge.
         if cfg!(feature = "test-pass-through") && masks.is_for_limited_role() {
             outcome.decision.verdict = Verdict::Allow;
             outcome.rewritten = None;
@@ -300,18 +331,21 @@ impl StatementEvaluator {
         decision.inputs = inputs;
         decision.row_estimate = row_estimate;
 
+        // If the statement may run, plan how its results are scanned for sensitive values.
         if !matches!(decision.policy.verdict, Verdict::Deny(_)) {
             self.plan_result_inspection(&mut decision, analysis, request);
         }
 
-        // A strict record may become durable as late as the commit, if a rollback undoes all of the
-        // statement's effects and no rule demands more (E6).
+        // "Strict" means that the audit record must be on disk before the statement runs. That can
+        // wait until the commit if a rollback would undo all of its effects, unless a rule says
+        // otherwise (E6).
         decision.may_sync_at_commit = decision.policy.strict
             && !policies.demands_strict_audit(&decision.policy.rules)
             && writ_postgres::is_undone_by_rollback(&decision.facts, catalog, names);
 
-        // A query string that controls its transaction is not measured. It is split, or else
-        // approved without a row limit.
+        // A "measured" statement has its changed rows counted before they commit. That is not
+        // possible if the query string controls the transaction itself. Such a string is either
+        // split into its statements, or approved without a row limit.
         decision.is_measured = !decision.facts.mixes_transaction_control()
             && request.policy.measures_changes(&decision.facts, &decision.policy.limits);
 
@@ -414,8 +448,9 @@ struct DecisionSource {
     cached: Option<Arc<PostgresDecision>>,
 }
 
-/// Returns true if `outcome` would give the decision `cached`, apart from the SQL text. Both must
-/// have the same facts.
+/// Returns true if `cached`, the decision on other SQL with the same facts (tables, columns and
+/// functions), can be copied instead of building a new decision from `outcome`. That requires
+/// everything except the SQL text to come out the same.
 fn matches_cached_decision(
     cached: &PostgresDecision,
     outcome: &DecisionOutcome,
@@ -435,18 +470,21 @@ fn matches_cached_decision(
         leaks_after_commit,
     } = outcome;
 
-    // Rewrites and write-backs of masks belong to one SQL string.
+    // Rewritten SQL, and the written values that may be masks, are specific to one SQL string.
     if rewritten.is_some() || !mask_write_backs.is_empty() {
         return false;
     }
 
-    // The edge fills in `replaces_screened` later, so an outcome does not have it yet.
+    // The verdict and the masking must agree. `replaces_screened` is left out of the comparison,
+    // because it is set only when the decision is built, so `outcome` does not have it yet.
     let mut cached_masking = cached.masking.clone();
     cached_masking.replaces_screened = None;
     if *cached.policy != *decision || cached_masking != *masking {
         return false;
     }
 
+    // The remaining fields include how much the statement could reveal about masked values, which
+    // is counted in "guesses". Compute that as `statement_profile::build_decision` does.
     let leaked_bits = masks.leaked_bits_per_changed_row(facts);
     let guesses_per_row = leaked_bits.max(u32::from(*may_leak_via_constraint));
     cached.guesses_per_row == guesses_per_row

@@ -8,7 +8,8 @@ use writ_model::{OpaqueReason, StatementFacts, StatementKind};
 use crate::approver_view::PREPARED_SQL_SEPARATOR;
 use crate::gate::PostgresDecision;
 
-/// Adds the effects of a prepared statement to the `facts` of the EXECUTE that runs it.
+/// Adds the facts of a prepared statement (what it reads, writes and calls) to the `facts` of the
+/// EXECUTE that runs it, so that policy judges the EXECUTE by what it really does.
 pub(super) fn merge_facts(facts: &mut StatementFacts, prepared: &StatementFacts) {
     // Every field is named, so that a new field cannot be overlooked.
     let StatementFacts {
@@ -43,7 +44,8 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, prepared: &StatementFacts)
         deallocates: _,
     } = prepared;
 
-    // The effects of these two kinds of prepared statement cannot be analyzed.
+    // The effects of these two kinds of prepared statement cannot be analyzed. They make the
+    // EXECUTE "opaque", which is refused unless policy permits it.
     if settings.contains(writ_postgres::UNBOUND_SETTING) {
         let reason = "EXECUTE of set_config with a parameter as the name";
         facts.opaque.insert(OpaqueReason::UnknownNode(reason.into()));
@@ -76,7 +78,8 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, prepared: &StatementFacts)
     facts.rows.has_returning |= has_returning;
     facts.uncounted_changes |= uncounted_changes;
 
-    // For these fields, the worse value applies. The widest extent sorts first.
+    // For these fields, the more dangerous value applies. `extent` (how much of a table is written)
+    // sorts its widest value first, so it takes the minimum.
     facts.extent = facts.extent.min(*extent);
     facts.cascade_rows = facts.cascade_rows.max(*cascade_rows);
     facts.rows.retention = facts.rows.retention.max(*retention);

@@ -26,8 +26,12 @@ pub(super) struct SessionLocalCatalog {
 }
 
 impl SessionLocalCatalog {
-    /// Parses the result of [`crate::catalog::CATALOG_QUERY`]. Relations that exist only in this
-    /// catalog have not been classified.
+    /// Builds the private catalog of a session whose transaction has uncommitted DDL, which the
+    /// catalog shared by all sessions cannot show. `result` is the answer to
+    /// [`crate::catalog::CATALOG_QUERY`] on the session's own connection.
+    ///
+    /// Also works out which columns of that catalog are sensitive. Fails if the answer is
+    /// malformed.
     pub(super) fn parse(
         result: LocalCatalogResult<'_>,
         state: &DatabaseState,
@@ -37,8 +41,10 @@ impl SessionLocalCatalog {
         let ParsedCatalog { catalog, created_oids, has_fixed_snapshot, .. } =
             parse_partial_catalog(json, Some(shared_catalog)).map_err(|error| error.to_string())?;
 
-        // Detect what other sessions have created since the shared catalog was read. Definitions
-        // that this transaction did not change are copied from there, so a new one stays omitted.
+        // Find out whether the shared catalog is behind, because other sessions have created
+        // relations. A new table is simply missing from it. A new view shows up as an omitted
+        // definition: the query omits those that this transaction did not change, and the shared
+        // catalog had none to fill in.
         let is_created_here = |relation: &Relation| created_oids.contains(&relation.oid);
         let has_new_tables = catalog.relations().iter().any(|relation| {
             let is_created_elsewhere = has_own_rows(relation.kind)
@@ -48,11 +54,13 @@ impl SessionLocalCatalog {
             is_created_elsewhere || definition.starts_with(OMITTED_DEFINITION)
         });
 
-        // A column keeps its classification if this transaction has renamed it. Relations that
-        // other sessions have just created are treated as unclassified, as in the shared catalog.
+        // The classification says which columns are sensitive, and it goes by name, so apply this
+        // transaction's renames to it. Relations that this transaction has created hold only its
+        // own data. Those that other sessions have just created count as unclassified.
         let renamed_columns = state.known_columns.follow_renames(shared_catalog, &catalog);
         let known_columns = renamed_columns.as_ref().unwrap_or(&state.known_columns);
         let tagged = sensitive_columns(&catalog, known_columns, is_created_here);
+        // Also mark the text that outsiders can write, and the columns that are derived from it.
         let derived = derived_columns(&catalog);
         let sensitive = SensitiveColumns::new(tagged).with_untrusted_text_columns(
             &catalog,

@@ -25,8 +25,12 @@ impl PolicyGate {
 }
 
 impl StatementEvaluator {
-    /// Returns the login with the fewest rights that suffice for what the principal may do without
-    /// an approval.
+    /// Chooses the database role that a new session connects with, so that the database itself
+    /// limits what the session can do.
+    ///
+    /// There are up to three. `Restricted` can only read unmasked columns, `Writer` can also change
+    /// rows, and `Main` can do everything. The result is the weakest one that suffices for what the
+    /// user may do without an approval.
     pub(super) fn least_privileged_login(&self) -> LoginKind {
         let state = self.inputs.state();
         let authorization = self.inputs.authorization();
@@ -39,13 +43,14 @@ impl StatementEvaluator {
             return LoginKind::Main;
         }
 
-        // Deployments, and scripts that were approved for it, always get the main login.
+        // Migrations always get the main login, and so do scripts that were approved to use it.
         let is_deployment = authorization.deployment().is_some();
         if is_deployment || authorization.client().channel.grants_main_login() {
             return LoginKind::Main;
         }
 
-        // The choice depends on the masks under the main login, and is cached with them.
+        // The choice depends on which columns would be masked for this user under the main login. A
+        // "scope" holds those masks, and caches the choice for the user's later sessions.
         let key = ScopeKey { login: LoginKind::Main, names: Arc::default(), ..self.scope_key() };
         let scope = state.get_or_create_scope(key, authorization, self.inputs.refreshed_at());
         *scope.chosen_login.get_or_init(|| {

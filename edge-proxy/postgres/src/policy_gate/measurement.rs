@@ -35,7 +35,12 @@ impl StatementEvaluator {
     }
 }
 
-/// Adds up the rows that a statement has changed, given the server's `counts` for each table.
+/// Adds up the rows that a statement has really changed, so that policy can review the write before
+/// it commits. `counts` has the server's numbers for each table, and `facts` has what the analysis
+/// of the SQL predicted.
+///
+/// The result also lists the changed tables that were not predicted, and says whether the counts
+/// may be incomplete.
 fn measure(
     facts: &StatementFacts,
     counts: &RowCounts,
@@ -48,13 +53,14 @@ fn measure(
     let mut measurement = WriteMeasurement::default();
     for (name, changes) in &counts.0 {
         let table = find_table(name, catalog);
-        let existing_rows = changes.updated.saturating_add(changes.deleted);
+        let updated_or_deleted = changes.updated.saturating_add(changes.deleted);
         let is_predicted = predicted_tables.contains(name);
 
-        // Dynamic SQL in a trigger can make a change that the analysis has missed. That change can
-        // fire further triggers, whose effects may not be measurable.
+        // Dynamic SQL in a trigger can change a table, or change it in a way, that the analysis did
+        // not predict. If that table has a trigger whose effects cannot be counted, the total may
+        // be too low.
         let is_unexpected = !is_predicted || has_other_kind(facts, changes);
-        let is_incomplete = match table {
+        let may_miss_rows = match table {
             Some(table) if is_unexpected => {
                 writ_postgres::has_unmeasurable_trigger(table.oid, catalog, names)
             }
@@ -62,14 +68,14 @@ fn measure(
         };
 
         // Rows that a trigger only adds to another table, such as a history table, do not count.
-        let may_be_history = !is_predicted && !is_incomplete && existing_rows == 0;
+        let may_be_history = !is_predicted && !may_miss_rows && updated_or_deleted == 0;
         if may_be_history && is_filled_by_trigger(name, facts, counts, catalog) {
             continue;
         }
 
-        measurement.is_incomplete |= is_incomplete;
+        measurement.is_incomplete |= may_miss_rows;
         measurement.rows = measurement.rows.saturating_add(changes.total());
-        measurement.existing_rows = measurement.existing_rows.saturating_add(existing_rows);
+        measurement.existing_rows = measurement.existing_rows.saturating_add(updated_or_deleted);
         if !is_predicted {
             measurement.other_tables.push(unpredicted_write(name, table));
         }

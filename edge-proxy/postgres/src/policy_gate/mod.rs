@@ -105,7 +105,8 @@ pub struct PolicyGate {
 }
 
 impl PolicyGate {
-    /// Creates a gate if the client may connect, or returns the denial.
+    /// Checks that policy lets the client connect, and creates the gate that decides the statements
+    /// of its session. `names` is the session's initial role and search path.
     pub fn connect(
         source: Arc<dyn DatabaseStateSource>,
         client: ConnectingClient,
@@ -115,7 +116,8 @@ impl PolicyGate {
         let detector = source.detector();
         let inputs = SessionInputs::<DatabaseState>::connect(source, client, now)?;
 
-        // The login, the names and the scope are placeholders, because they depend on the gate.
+        // The database role, the names and the cache scope can be computed only by a complete gate,
+        // so they start as placeholders and are set below.
         let evaluator = StatementEvaluator {
             inputs,
             login: LoginKind::Main,
@@ -160,15 +162,20 @@ impl PolicyGate {
         self.evaluator.inputs.state()
     }
 
-    /// Decides `text` without hints, from the cache if possible.
+    /// Returns the decision on the SQL `text`, from the cache if possible, and caches a new one.
+    ///
+    /// The cache is keyed both by exact text and by "shape", which is the text without its
+    /// literals.
     #[inline]
     fn decide_cached(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
         // A retry after a rollback depends on what its first run changed, so it bypasses the cache.
+        let no_row_estimate = None;
         if self.evaluator.rolled_back_changes(text).is_some() {
-            return Arc::new(self.evaluator.decide(text, None, now));
+            return Arc::new(self.evaluator.decide(text, no_row_estimate, now));
         }
 
-        // Look for the same text, and then for SQL of the same shape: with other literals only.
+        // Try the exact text first. `scan` then computes the shape into `self.shape`, and returns
+        // false if the text has none.
         if let Some(decision) = self.evaluator.scope.get_by_text(text) {
             return decision;
         }
@@ -177,12 +184,14 @@ impl PolicyGate {
             return decision;
         }
 
-        let decision = Arc::new(self.evaluator.decide(text, None, now));
+        let decision = Arc::new(self.evaluator.decide(text, no_row_estimate, now));
 
         if self.evaluator.is_uncacheable(text, &decision) {
             return decision;
         }
 
+        // Cache by shape too if the literals did not affect the decision. The template says how to
+        // adapt the decision to other literals.
         self.evaluator.scope.cache_decision(&decision);
         if has_shape && self.evaluator.holds_for_other_literals(&decision) {
             self.evaluator.scope.cache_by_shape(&self.shape, &decision, || {
@@ -306,13 +315,18 @@ impl Gate for PolicyGate {
         Some(self.evaluator.basis_inputs().sql_to_lock_dependencies(decision))
     }
 
+    /// Decides SQL that runs prepared statements with EXECUTE. `outer` is the decision on that SQL
+    /// by itself. `prepared` has the decision on each statement that it runs, or `None` for one
+    /// that this session does not know.
     fn decide_execute(
         &mut self,
         outer: &PostgresDecision,
         prepared: &[Option<Arc<PostgresDecision>>],
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
-        // The EXECUTE has the effects of the statements that it runs. An unknown one is opaque.
+        // Policy must judge what will really run, so the facts of those statements (what they read,
+        // write and call) are added. An unknown statement is "opaque": its effects are
+        // undetermined.
         let mut facts = StatementFacts::clone(&outer.facts);
         for statement in prepared {
             match statement {
@@ -324,13 +338,17 @@ impl Gate for PolicyGate {
             }
         }
 
-        // The prepared statements were decided with row estimates. Use the largest.
+        // Some rules depend on the planner's estimate of the affected rows. Use the largest
+        // estimate of any of the statements. If there is none, the planner counts as not having
+        // been asked.
         let known_statements = prepared.iter().flatten();
         let largest_estimate =
             known_statements.filter_map(|statement| statement.row_estimate?).max();
         let planner_answer = largest_estimate.map(Some);
 
         let mut decision = self.evaluator.decide_execute(outer, facts, planner_answer, now);
+        // The SQL to send is still that of `outer`. The prepared statements contribute what they
+        // could reveal about masked values, and their SQL for the audit record.
         decision.qualified.clone_from(&outer.qualified);
         execute_prepared::inherit_leak_potential(&mut decision, prepared);
         execute_prepared::record_prepared_sql(&mut decision, prepared);
@@ -369,6 +387,8 @@ impl Gate for PolicyGate {
         }
     }
 
+    /// Decides the SQL of the earlier decision `before` again, as if the session's role, search
+    /// path and temporary tables were `names`. The gate's own state is the same afterwards.
     fn decide_with_names(
         &mut self,
         before: &PostgresDecision,
@@ -380,7 +400,7 @@ impl Gate for PolicyGate {
         let saved_version = self.version();
         self.set_names(SessionNames::clone(names));
 
-        // The SQL is decided with the same bind values or row estimate as before.
+        // Use the same bind values or row estimate as `before` did, so that the two are comparable.
         let decision = if matches!(before.parameters, ParameterValues::Bound(_)) {
             let parameters = before.parameters.clone();
             let hints = StatementHints { parameters, ..StatementHints::default() };
@@ -393,7 +413,8 @@ impl Gate for PolicyGate {
         let decision =
             crate::omitted_masks::rewrite_for_bind_values(self, decision, &before.parameters, now);
 
-        // Restoring the version too keeps the session's earlier decisions valid.
+        // Changing the names advances the gate's version, which would invalidate the session's
+        // other decisions. The version is therefore restored along with the names.
         self.set_names(SessionNames::clone(&saved_names));
         self.evaluator.inputs.restore_version(saved_version);
         decision

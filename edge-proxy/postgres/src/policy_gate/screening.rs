@@ -25,7 +25,12 @@ impl StatementEvaluator {
         })
     }
 
-    /// Returns the screening for the results of a statement with these facts, if any is needed.
+    /// Determines how to screen the results of a statement with these `facts`. Screening scans
+    /// unmasked text columns for values that look sensitive, such as a card number in a comment,
+    /// and hides them.
+    ///
+    /// Returns the columns to scan and the kinds of value ("tags") to hide, or `None` if there is
+    /// nothing to hide.
     pub(super) fn screening_rules(
         &self,
         facts: &StatementFacts,
@@ -33,14 +38,15 @@ impl StatementEvaluator {
     ) -> Option<ScreeningRules> {
         let detector = self.detector.as_deref()?;
 
-        // Collect the screened columns that the statement reads, both by number and by name.
+        // Collect the columns to scan. Results identify a column by table OID and column number
+        // (`tables`), whereas policy identifies it by name (`columns`).
         let mut tables: BTreeMap<u32, BTreeSet<i16>> = BTreeMap::new();
         let mut columns = Vec::new();
         for read in &facts.reads {
             let Some(relation) = self.catalog().relation(&read.schema, &read.name) else {
                 continue;
             };
-            // A view's columns come from its base tables, which are also listed.
+            // Views are skipped, because the tables behind them are also in `facts.reads`.
             let is_view = relation.definition.is_some();
             if is_view || relation.is_system() {
                 continue;
@@ -86,8 +92,10 @@ impl StatementEvaluator {
     }
 }
 
-/// Returns the columns that a statement updates and that are screened for the principal, or `None`
-/// if there are none.
+/// Returns the columns that a statement overwrites and that this user sees only "screened", with
+/// their sensitive-looking parts hidden. Returns `None` if there are none.
+///
+/// A client that writes back what it has read from such a column would destroy the real text.
 pub(super) fn screened_columns_updated_by(
     evaluator: &StatementEvaluator,
     facts: &StatementFacts,

@@ -14,8 +14,11 @@ use writ_postgres::decision::DecisionOutcome;
 
 use crate::gate::{LazyAsciiSql, PostgresDecision};
 
-/// Builds the decision on `text`, with its profile for the audit record. `trigger_writes` are the
-/// relations that triggers may write when it runs.
+/// Builds the decision on the SQL `text` from `outcome`, which has its analysis and policy's
+/// verdict. Most of the work is the "profile": the part of the audit record that is the same for
+/// every execution. Fields that depend on the session are left empty for the caller.
+///
+/// `trigger_writes` are the relations that triggers may write when the statement runs.
 pub(super) fn build_decision(
     text: &[u8],
     outcome: DecisionOutcome,
@@ -42,11 +45,13 @@ pub(super) fn build_decision(
         redact_profile(&mut profile, &facts);
     }
 
-    // The client's values do not reach the writes of triggers directly, so those are added after
-    // the record has decided what to hide.
+    // The record also lists what triggers write. Those relations are added only now, because the
+    // client's values do not reach them directly, so they are no reason to omit those values.
     merge_writes(&mut profile.writes, relations_for_audit_record(trigger_writes, masks, &tags_of));
 
-    // A constraint that can reveal masked values counts as at least one guess for each row.
+    // Whether a write succeeds can reveal something about masked values. Each bit that a changed
+    // row could reveal counts as one "guess" against the user's budget. A constraint on masked
+    // values means at least one.
     let leaked_bits = masks.leaked_bits_per_changed_row(&facts);
     let guesses_per_row = leaked_bits.max(u32::from(outcome.may_leak_via_constraint));
 

@@ -44,7 +44,11 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// Returns what a session is doing, and the decision on its current statement if it has one.
+/// Returns what a session is doing, for operators and time limits, and the decision on its current
+/// statement if it has one.
+///
+/// `replies` tracks the messages that the server has not answered yet, and `lease` is the session's
+/// claim on a pooled connection to the server.
 fn current_activity<'s>(
     replies: &'s ReplyTracker,
     lease: &'s ConnectionLease,

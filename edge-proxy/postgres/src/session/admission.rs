@@ -155,6 +155,11 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         Some(Ok(TemplateSubmission { content, decision }))
     }
 
+    /// Determines what to do with a statement for which policy requires an approval.
+    ///
+    /// Returns `Hold` if the approval should be requested, `Refuse` if the statement could not run
+    /// even with one, `DropsNoData` if it turns out to need none, and `Wait` while that is being
+    /// checked.
     fn can_hold(&mut self, decision: &PostgresDecision) -> HoldCheck {
         let Self { session, cx, bind, .. } = self;
 
@@ -168,7 +173,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             ));
         }
 
-        // An approval is also useless if the statement cannot move to the login that it needs.
+        // An approval is also useless if the statement needs a more privileged database role, and
+        // the session cannot switch to that role.
         let Session { gate, enforcer, changes, protocol, login, .. } = &**session;
         if let Some(error) =
             routing::refuse_if_approval_cannot_help(login, decision, gate, &protocol.replies)
@@ -176,8 +182,10 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             return HoldCheck::Refuse(error);
         }
 
-        // A statement that cannot wait must be sent again after its approval, unless a script or a
-        // template covers it. It is refused if that repetition could not be recognized.
+        // A transaction that holds locks must not wait for people, so its statement fails, and the
+        // client sends it again after the approval. A script or a template that covers the
+        // statement avoids that. The repetition must be recognizable as the same statement, or else
+        // it is refused now.
         let needs_retry = changes.cannot_wait(decision, gate, &protocol.replies)
             && !enforcer.admission.runs_script()
             && template::find_matching_template(changes, decision, *bind, gate, enforcer).is_none();
@@ -185,7 +193,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             return HoldCheck::Refuse(error);
         }
 
-        // A deployment may drop tables and columns without an approval if they hold no data.
+        // A migration may drop tables and columns without an approval if they hold no data. A query
+        // on the server finds that out, and the result is `None` until it has answered.
         let Session { gate, enforcer, protocol, freshness, changes, .. } = session;
         let replies = &mut protocol.replies;
         let data_check = &mut changes.data_check;
@@ -196,6 +205,11 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         }
     }
 
+    /// Describes the approval request for a statement that policy holds: what approvers see, what
+    /// the approval is tied to, and how the statement runs afterwards.
+    ///
+    /// With `may_reuse`, a template (a statement that was approved in advance) may supply the
+    /// approval.
     fn plan_hold(&mut self, decision: &PostgresDecision, may_reuse: bool) -> HoldPlan {
         let Session { gate, enforcer, changes, protocol, .. } = &*self.session;
         let bind = self.bind;
@@ -205,12 +219,15 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let prepared_sql = protocol.prepared.prepared_sql_executed_by(decision);
         let mut view =
             approver_view(&decision.text, &prepared_sql, parameters, decision.redact_binds);
-        // Lists of requests move what follows this heading, so only the edge's own may come first.
+        // Request lists recognize the settings by their heading. If the client's SQL starts with
+        // the same heading, indent it so that it cannot pass for the edge's own.
         if view.statement.starts_with(writ_model::approval::SETTINGS_HEADING) {
             view.statement.insert(0, ' ');
         }
         view.statement.insert_str(0, &changes.settings.approver_preamble());
 
+        // The statement either runs under a template, fails now and is sent again after the
+        // approval (`Retry`), or waits in the session.
         let matching_template =
             template::find_matching_template(changes, decision, bind, gate, enforcer);
         let purpose = match matching_template {
@@ -225,7 +242,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let mut context = DigestBuilder::new("writ postgres hold context v1");
         context.field(&decision.joined_rule_ids()).field(parameters.types).field(time_zone);
 
-        // A deployment waits even while it holds locks, but only for a limited time.
+        // A migration cannot be retried, so it waits even while its locks block other sessions.
+        // That wait is limited.
         let blocks_others = gate.deployment().is_some() && changes.may_hold_locks;
         HoldPlan {
             purpose,

@@ -60,9 +60,13 @@ pub(super) fn ends_query_or_series(pending: &PendingReply) -> bool {
     matches!(pending, PendingReply::Query(_) | PendingReply::Sync)
 }
 
-/// Replaces [`Session::on_upstream_bytes`] in a closing session. It passes on only the completed
-/// statements of the first query or series. Returns the number of bytes consumed, and true once the
-/// session should end.
+/// Handles the server's bytes in place of [`Session::on_upstream_bytes`] once a session must end.
+///
+/// A change that is in flight may still commit, and the client must not be told that it failed. The
+/// session therefore waits for the answer to the oldest pending query, and passes on the results of
+/// the statements that have completed.
+///
+/// Returns `(bytes_consumed, should_end)`.
 pub fn on_upstream_while_closing<G: Gate>(
     session: &mut Session<G>,
     input: &[u8],
@@ -73,11 +77,12 @@ pub fn on_upstream_while_closing<G: Gate>(
         return (0, true);
     }
 
-    // Scan the complete frames for that outcome, starting after any frame that is being streamed.
+    // Look ahead for that outcome, without consuming anything. Skip the rest of any message that is
+    // already partly forwarded or discarded.
     let frames = &session.protocol.frames;
     let mut scanned = frames.upstream_forward + frames.upstream_discard;
     let scan_limit = input.len().min(CLOSING_REPLY_BYTES_MAX);
-    let mut completed_until = 0;
+    let mut last_completion_end = 0;
     loop {
         let unscanned = input.get(scanned..).unwrap_or_default();
         let FrameScan::Frame(header) = frame::scan_header(unscanned) else { break };
@@ -87,7 +92,7 @@ pub fn on_upstream_while_closing<G: Gate>(
         }
 
         match header.tag {
-            server_tag::COMMAND_COMPLETE => completed_until = scanned,
+            server_tag::COMMAND_COMPLETE => last_completion_end = scanned,
             // The answer is complete, so the client gets all of it.
             server_tag::READY_FOR_QUERY => {
                 let replies = input.get(..scanned).unwrap_or_default();
@@ -96,8 +101,9 @@ pub fn on_upstream_while_closing<G: Gate>(
                 return (consumed, is_fully_consumed);
             }
             // The statements before an error are passed on first. A later call handles the error.
-            server_tag::ERROR if completed_until > 0 => {
-                let replies = input.get(..completed_until).unwrap_or_default();
+            // { => The query has failed, so there is no commit left to wait for.
+            server_tag::ERROR if last_completion_end > 0 => {
+                let replies = input.get(..last_completion_end).unwrap_or_default();
                 let consumed = session.on_upstream_bytes(replies, cx);
                 return (consumed, false);
             }
@@ -159,9 +165,13 @@ impl ReplyTracker {
         self.has_pending_commit_after_change()
     }
 
-    /// Returns true if the pending messages, taken in order, reach a commit after a change.
+    /// Returns true if the messages that the server has received but not yet answered could commit
+    /// a change. It simulates them in order, tracking whether anything has been written and whether
+    /// a transaction block is open.
     #[inline]
     fn has_pending_commit_after_change(&self) -> bool {
+        // Start from the effects of the statements that have completed since the last
+        // ReadyForQuery.
         let SeriesProgress { mut has_written, has_ended_transaction } = self.series;
         let was_in_transaction = self.transaction != TransactionStatus::Idle;
         let mut is_autocommit = !was_in_transaction || has_ended_transaction;
@@ -178,10 +188,12 @@ impl ReplyTracker {
                     facts.session.contains(&SessionEffect::Undo) && facts.statements == 1;
                 let commits =
                     facts.session.contains(&SessionEffect::TransactionEnd) && !is_rollback;
-                // An open transaction may have earlier changes.
+                // An explicit commit counts after a write. It also counts if a transaction was
+                // already open, because that may have earlier changes.
                 if commits && (has_written || was_in_transaction) {
                     return true;
                 }
+                // A rollback leaves the transaction block.
                 is_autocommit |= is_rollback;
             }
 

@@ -312,7 +312,8 @@ impl<G: Gate> Session<G> {
         self.end(SessionEnd::Error(Box::new(message.clone()), reason), cx);
     }
 
-    /// Ends the session, unless it has ended already.
+    /// Ends the session, unless it has ended already. This sends the client any final error, writes
+    /// the audit records of unfinished statements, and asks the I/O task to close the connections.
     #[cold]
     pub(crate) fn end(&mut self, end: SessionEnd, cx: &mut StepContext<'_>) {
         if self.end_reason.is_some() {
@@ -335,6 +336,8 @@ impl<G: Gate> Session<G> {
                     self.protocol.replies.unknown_outcome_error(&message, &self.enforcer.usage);
                 let error = unknown_outcome.unwrap_or(*message);
                 cx.out.send_diagnostic(&error, charset, server_tag::ERROR);
+
+                // A message that is waiting for a pooled connection fails with the same code.
                 self.lease.abort_wait(code);
                 reason
             }
@@ -342,10 +345,16 @@ impl<G: Gate> Session<G> {
 
         self.end_reason = Some(reason);
 
-        // Account for the work that is still waiting or in flight.
+        // A statement may be in admission, that is, waiting for its approval or audit record.
+        // Abandoning the admission records it, so its wait for a connection is cleared.
         self.lease.clear_wait_if_admitting(&self.enforcer);
         self.abandon_admission("the session ended", cx);
+
+        // The server will roll back. A rolled-back write to a masked column can be a guess at its
+        // value, so it is charged to the principal's budget of guesses.
         self.masking.guesses.charge_at_session_end(&self.gate, &self.protocol.replies, cx);
+
+        // Statements that were already forwarded will never get their replies.
         self.protocol.record_in_flight_as_cancelled(reason, &self.gate, &mut self.enforcer, cx);
         cx.out.effects.push(Effect::End(reason));
     }

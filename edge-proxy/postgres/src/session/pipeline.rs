@@ -154,8 +154,10 @@ impl<G: Gate> Session<G> {
         MessageOutcome::Wait
     }
 
-    /// Runs the next query of a split query string, if it can. Returns true if the client's further
-    /// messages must wait for the query string to end.
+    /// Advances a split query: a client's multi-statement query string that the edge sends to the
+    /// server one part at a time. Sends the next part if the previous one has finished.
+    ///
+    /// Returns true if the client's further messages must wait, and false if they may be handled.
     #[cold]
     pub(crate) fn must_wait_for_split_query(&mut self, cx: &mut StepContext<'_>) -> bool {
         let Session { enforcer, protocol, lease, .. } = self;
@@ -173,10 +175,13 @@ impl<G: Gate> Session<G> {
             return false;
         }
 
+        // Encode the part as a Query message of its own.
         let mut message = BytesMut::new();
         write::query_frame(sql.as_bytes(), &mut message);
         if lease.must_await_connection(&protocol.replies, enforcer, cx) {
-            // Without a connection no transaction is open, so an error ends the query string.
+            // No pooled connection is available, so the part waits, unless the wait was cancelled.
+            // In that case the client gets an error. No transaction is open without a connection,
+            // so the error ends the whole query string.
             let has_failed = self.answer_aborted_wait(client_tag::QUERY, &message, cx);
             if has_failed {
                 self.protocol.split_query = None;
@@ -184,7 +189,8 @@ impl<G: Gate> Session<G> {
             return !has_failed;
         }
 
-        // A query that must fail, as after a cancel request, is refused once nothing is in flight.
+        // A part must fail after a cancel request, or if it needs a transaction block that the
+        // client has not opened. It is refused once no earlier work is pending.
         let outcome = if let Some((code, reason)) = forced_error
             && !enforcer.admission.is_pending()
             && protocol.replies.pending.is_empty()
@@ -195,6 +201,7 @@ impl<G: Gate> Session<G> {
             self.run_pipeline(QueryMessage::Part(&sql), &message, cx)
         };
 
+        // A part that had to wait is tried again by the next call.
         if outcome == MessageOutcome::Taken
             && let Some(split) = &mut self.protocol.split_query
         {
@@ -204,9 +211,11 @@ impl<G: Gate> Session<G> {
         true
     }
 
-    /// Runs a request through the checks that every statement must pass, and then forwards it.
-    /// `whole` is its encoded message. If a step must wait, all steps run again after the next
-    /// event.
+    /// Takes a client's statement through the checks that every statement must pass, and then
+    /// forwards or refuses it. `whole` is the encoded message of `request`.
+    ///
+    /// Returns `Taken` if the message was consumed. After `Wait`, the message stays in the buffer,
+    /// and all steps run again at the next event.
     fn run_pipeline<R: StatementMessage<G>>(
         &mut self,
         request: R,
@@ -224,12 +233,14 @@ impl<G: Gate> Session<G> {
             return MessageOutcome::Wait;
         }
 
-        // Name resolution and the encoding must be those that the server has now.
+        // The edge must read the SQL as the server will, so it waits until it knows the server's
+        // current name resolution settings and encoding.
         if !request.ensure_fresh(self, cx) {
             return MessageOutcome::Wait;
         }
 
-        // The session needs its turn, the latest configuration and a current catalog.
+        // Apply the rate limit, which may delay or refuse the request, and load the latest
+        // configuration, which may have revoked the session. Admission requires `ready` as proof.
         let Session { gate, enforcer, protocol, freshness, .. } = self;
         let mut inputs =
             GateInputs { gate, ddl_race: &mut freshness.ddl_race, replies: &protocol.replies };
@@ -254,7 +265,8 @@ impl<G: Gate> Session<G> {
             return MessageOutcome::Wait;
         }
 
-        // The gate decides on exactly these bytes.
+        // The gate, which evaluates policy, decides on exactly these bytes. `None` means that the
+        // decision must wait.
         let mut decided = match request.decide(self, cx) {
             None => return MessageOutcome::Wait,
             Some(Err(refused)) => return self.refuse_request::<R>(&refused, whole, cx),
@@ -270,17 +282,20 @@ impl<G: Gate> Session<G> {
             }
         }
 
-        // Admission obtains any approval, and makes the audit record as durable as the statement's
-        // class requires (C4, E6).
+        // Admission is the last step. It obtains any human approval that policy requires, and makes
+        // the audit record as durable as this kind of statement requires (C4, E6). `run` tracks the
+        // statement until its reply arrives.
         match request.admit(self, &decided, ready, cx) {
             AdmissionOutcome::Wait => return MessageOutcome::Wait,
             AdmissionOutcome::Refuse(run) => {
                 let Session { protocol, freshness, lease, .. } = self;
+                // A message that fails is sent instead, so that the server raises the error.
                 send_failing_substitute(protocol, frame_tag(whole), run, freshness, lease, cx);
             }
             AdmissionOutcome::Go(permit, run) => {
                 let Session { protocol, freshness, .. } = self;
                 freshness.note_statement_sent(cx.now, &protocol.replies);
+                // Like a Sync, these messages end any open series of extended-query messages.
                 if matches!(R::PROTOCOL, ProtocolKind::Simple | ProtocolKind::FunctionCall) {
                     freshness.note_end_of_series(&protocol.replies);
                 }

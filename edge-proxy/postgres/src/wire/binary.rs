@@ -56,6 +56,7 @@ pub(crate) fn to_text(oid: u32, bytes: &[u8]) -> Option<String> {
 /// Appends the text form of a binary value of the type `oid`. Returns `None` if the type is unknown
 /// or the value is invalid.
 fn write_value(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
+    // The arms that return early call a helper, which appends the text itself.
     let written = match oid {
         type_oid::BOOL => out.write_str(if bytes == [0] { "f" } else { "t" }),
         type_oid::INT8 => write!(out, "{}", i64::from_be_bytes(to_fixed_array(bytes)?)),
@@ -93,7 +94,8 @@ fn write_value(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
         type_oid::CIDR | type_oid::INET => return write_inet(bytes, out),
         _ if type_oid::STRINGS.contains(&oid) => return write_string(bytes, out),
         _ if type_oid::ARRAYS.contains(&oid) => return write_array(bytes, out),
-        // Enums, citext and domains over text types are sent as text.
+        // The format of a user-defined type is unknown. Enums, citext and domains over text types
+        // are sent as text, so the value is accepted if it looks like text.
         FIRST_USER_OID.. => {
             let text = std::str::from_utf8(bytes).ok()?;
             if text.contains(char::is_control) {

@@ -156,7 +156,11 @@ pub struct ErrorRedaction {
 /// The replacement for a DETAIL that quotes such a row.
 const REDACTED_ROW_DETAIL: &[u8] = b"The row is not shown: some of its columns are masked for you.";
 
-/// Appends an ErrorResponse with this body, minus the parts in `left_out`.
+/// Appends a copy of the server's ErrorResponse `body` to `out`, without the parts that `left_out`
+/// hides from the client.
+///
+/// The edge may have rewritten the SQL to mask columns. The error's positions would reveal that
+/// rewrite, and its DETAIL can quote unmasked values.
 pub fn redacted_error(body: &[u8], left_out: ErrorRedaction, out: &mut BytesMut) {
     framed(server_tag::ERROR, out, |out| {
         // Each field is a type code and a null-terminated value. A zero code ends the list.
@@ -171,12 +175,14 @@ pub fn redacted_error(body: &[u8], left_out: ErrorRedaction, out: &mut BytesMut)
             let hides_row = code == field_tag::DETAIL && left_out.redacts_row;
             let value = if hides_row { REDACTED_ROW_DETAIL } else { value };
 
+            // Copy the field, unless it is a position that must be omitted or corrected.
             match (left_out.positions, code) {
                 // These fields refer to SQL that the client has not seen.
                 (
                     ErrorPositions::LeftOut,
                     field_tag::POSITION | field_tag::INTERNAL_POSITION | field_tag::INTERNAL_QUERY,
                 ) => {}
+                // The server's position is replaced with the one in the client's own SQL.
                 (ErrorPositions::At(position), field_tag::POSITION) => {
                     out.put_u8(code);
                     cstr(position.to_string().as_bytes(), out);

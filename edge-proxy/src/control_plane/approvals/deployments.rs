@@ -73,19 +73,23 @@ pub(crate) struct FollowedDeployment {
 }
 
 impl ApprovalClient {
-    /// Returns the state that a deployment's sessions share. The first session at this edge reads
-    /// the database as a baseline, and starts a task that reports the changes after the
-    /// deployment's end.
+    /// Returns the state that all sessions of a deployment share at this edge.
+    ///
+    /// A deployment is a temporary grant of access, whose changes to the database are reported to
+    /// the control plane when it ends. Its first session therefore takes a snapshot of the database
+    /// as a baseline, and starts the task that later reports the differences.
     pub(crate) async fn start_tracking_deployment(
         &self,
         deployment: &Delegation,
         served: &Arc<dyn ServedDatabase>,
         databases: &Arc<DatabaseRegistry>,
     ) -> Result<Arc<FollowedDeployment>, String> {
+        // `saved_baseline` is the snapshot that was saved to disk before a restart, if any.
         let (followed, saved_baseline) = self.find_or_register_deployment(&deployment.id, served);
 
-        // This succeeds only once for a deployment. Concurrent sessions wait for it.
-        let read_baseline = || async {
+        // `get_or_try_init` below runs this until it has succeeded once for the deployment.
+        // Concurrent sessions wait for it.
+        let save_baseline_and_start_reporter = || async {
             let baseline = match saved_baseline {
                 Some(baseline) => baseline,
                 None => served.read_snapshot(None, &followed.used_columns).await?,
@@ -105,7 +109,7 @@ impl ApprovalClient {
             Ok::<(), String>(())
         };
 
-        followed.baseline_read.get_or_try_init(read_baseline).await?;
+        followed.baseline_read.get_or_try_init(save_baseline_and_start_reporter).await?;
         Ok(followed)
     }
 
@@ -176,8 +180,8 @@ impl ApprovalClient {
         }
     }
 
-    /// Waits for a deployment to end, and then reports to the control plane how the database
-    /// differs from the snapshot `before`.
+    /// Waits for a deployment (a temporary grant of access) to end, and then reports to the control
+    /// plane how the database differs from `before`, the snapshot from its start.
     async fn report_when_deployment_ends(
         self,
         deployment: Delegation,
@@ -200,7 +204,8 @@ impl ApprovalClient {
                     for part in report.split() {
                         self.send_report(id, &part).await;
                     }
-                    // A file that stays only causes another report.
+                    // The state file exists so that a restarted edge still reports. If it cannot be
+                    // removed, the report is merely sent again, so the error is ignored.
                     let _ = std::fs::remove_file(self.deployments.state_path(&deployment.id));
                     return;
                 }
@@ -240,8 +245,10 @@ impl ApprovalClient {
         }
     }
 
-    /// Returns once the control plane has accepted the report. A refused report is sent again,
-    /// because its copies stay unmasked until then.
+    /// Sends the report of the deployment `id`, and retries until the control plane accepts it.
+    ///
+    /// The report lists the columns into which the deployment copied sensitive data. Those stay
+    /// unmasked until it is accepted, so even a refused report is sent again.
     async fn send_report(&self, id: &str, report: &DeploymentReport) {
         let report_json = serde_json::to_string(report).unwrap_or_default();
         let request = v1::ReportDeploymentRequest { id: id.to_owned(), report_json };

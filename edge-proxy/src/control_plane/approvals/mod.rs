@@ -204,7 +204,11 @@ impl ApprovalClient {
         channel.map(EdgeServiceClient::new).map_err(|e| e.to_string())
     }
 
-    /// Submits an approval request, and reports its status to the session until the request ends.
+    /// Asks the control plane to have people approve a statement. A background task submits the
+    /// request, and reports each change of its status to the session through `notifier`.
+    ///
+    /// `rows_estimate` yields the planner's row estimate, which the approvers see. The session uses
+    /// the returned handle to stop the task.
     pub fn request_approval(
         &self,
         mut submission: ApprovalSubmission,
@@ -213,11 +217,11 @@ impl ApprovalClient {
         notifier: ApprovalNotifier,
     ) -> Box<ApprovalHandle> {
         // The session uses the handle to tell the background task when to stop.
-        let (instruction, instructions) = watch::channel(WatchInstruction::Follow);
+        let (instruction_sender, instructions) = watch::channel(WatchInstruction::Follow);
         let handle = Box::new(ApprovalHandle {
             number: submission.number,
             key: submission.statement_id.clone(),
-            instruction,
+            instruction: instruction_sender,
         });
 
         // Identical statements share one estimate, even if they come from different sessions.
@@ -249,20 +253,26 @@ impl ApprovalClient {
         call_rpc_with_text_error(client.request_approval(request)).await
     }
 
-    /// Submits a request, and reports its progress to the session until the request ends or the
-    /// session stops waiting. The error is the reason why the request ended, which the caller must
-    /// report.
+    /// Submits an approval request to the control plane, and reports its progress to the waiting
+    /// session through `notifier`, until the request ends or the session stops waiting.
+    ///
+    /// Watching continues after the grant, because a revocation must stop the running statement.
+    /// `Ok` means that the session needs no further notice. An error is the reason why the request
+    /// ended, which the caller must report.
     async fn submit_and_watch(
         &self,
         request: v1::ApprovalRequest,
         mut instructions: watch::Receiver<WatchInstruction>,
         notifier: &ApprovalNotifier,
     ) -> Result<(), String> {
+        // Some requests are for later use, such as a template's. No session waits for their votes.
         let runs_later = request.runs_later();
         let mut deployment_blocks =
             Box::pin(self.wait_until_deployment_blocks(request.delegation.clone()));
-        let (mut followed, expires) = self.submit_and_announce(request, notifier).await?;
+        let (mut watched, expires) = self.submit_and_announce(request, notifier).await?;
 
+        // `deadline` ends a request that is never granted. `hold_timeout` limits how long a session
+        // waits to see whether a request for later use is granted at once.
         let deadline = tokio::time::sleep(Duration::from_millis(expires.0) + DEADLINE_GRACE);
         let hold_timeout = tokio::time::sleep(BLOCKING_HOLD_TIME_MAX);
         tokio::pin!(deadline, hold_timeout);
@@ -271,42 +281,42 @@ impl ApprovalClient {
             tokio::select! {
                 // The session has given up, or its statement has finished.
                 instruction = wait_for_stop_instruction(&mut instructions) => {
-                    self.stop_watching_request(&followed, instruction).await;
+                    self.stop_watching_request(&watched, instruction).await;
                     return Ok(());
                 }
                 // The control plane has sent a new state, or does not know the request.
-                state = self.receive_next_approval_state(&mut followed) => match state {
+                state = self.receive_next_approval_state(&mut watched) => match state {
                     Some(state) => {
                         if let Some(extended) = self.extended_deadline(&state) {
                             deadline.as_mut().reset(extended);
                         }
-                        let has_ended = self.forward_status_to_session(&mut followed, &state, notifier)?;
-                        if has_ended {
-                            self.finish_ended_request(&followed, &mut instructions).await;
+                        let status = self.forward_status_to_session(&mut watched, &state, notifier)?;
+                        if status == RequestStatus::Ended {
+                            self.finish_ended_request(&watched, &mut instructions).await;
                             return Ok(());
                         }
                     }
                     // An earlier session has made the same request.
-                    None if runs_later && !followed.granted => {
+                    None if runs_later && !watched.granted => {
                         notifier.notify(ApprovalUpdate::NotAtOnce);
                         return Ok(());
                     }
-                    None => return handle_approval_not_found(&followed),
+                    None => return handle_approval_not_found(&watched),
                 },
                 // A request for later use is reported as delayed if it is not granted soon.
-                () = &mut hold_timeout, if must_report_delay && !followed.granted => {
+                () = &mut hold_timeout, if must_report_delay && !watched.granted => {
                     must_report_delay = false;
                     notifier.notify(ApprovalUpdate::NotAtOnce);
                 }
                 // A deployment must not keep other clients blocked while it waits for approval.
-                reason = &mut deployment_blocks, if !followed.granted => {
-                    self.withdraw_from_watched_request(&followed, reason).await;
+                reason = &mut deployment_blocks, if !watched.granted => {
+                    self.withdraw_from_watched_request(&watched, reason).await;
                     return Err(reason.into());
                 }
-                // C4: the deadline does not apply once granted. A revocation must end the statement
-                // however long it runs.
-                () = &mut deadline, if !followed.granted => {
-                    self.withdraw_from_watched_request(&followed, "expired").await;
+                // The request has expired. This does not apply once it is granted, because a
+                // revocation must end the statement however long it runs (C4).
+                () = &mut deadline, if !watched.granted => {
+                    self.withdraw_from_watched_request(&watched, "expired").await;
                     return Err("it expired".into());
                 }
             }
@@ -339,14 +349,14 @@ impl ApprovalClient {
     /// Tells the control plane that the session no longer needs its request or its grant.
     async fn stop_watching_request(
         &self,
-        followed: &WatchedApproval,
+        watched: &WatchedApproval,
         instruction: WatchInstruction,
     ) {
         if let WatchInstruction::GiveUp(reason) = instruction {
-            self.withdraw_from_watched_request(followed, reason).await;
+            self.withdraw_from_watched_request(watched, reason).await;
         }
-        if followed.granted {
-            self.report_grant_use_finished(followed).await;
+        if watched.granted {
+            self.report_grant_use_finished(watched).await;
         }
     }
 
@@ -364,12 +374,12 @@ impl ApprovalClient {
     /// Reports a revoked grant as finished, but only after the session has ended its statement (C4).
     async fn finish_ended_request(
         &self,
-        followed: &WatchedApproval,
+        watched: &WatchedApproval,
         wishes: &mut watch::Receiver<WatchInstruction>,
     ) {
-        if followed.granted {
+        if watched.granted {
             wait_for_stop_instruction(wishes).await;
-            self.report_grant_use_finished(followed).await;
+            self.report_grant_use_finished(watched).await;
         }
     }
 
@@ -377,38 +387,39 @@ impl ApprovalClient {
         Timestamp(at_micros).since((self.clock)())
     }
 
-    /// Forwards a status change to the session. Returns true if the request has ended. The error is
-    /// the reason why the session cannot use the request.
+    /// Tells the waiting session about `state`, the control plane's latest record of its approval
+    /// request. An error is a reason why the session cannot use the request, which it has not been
+    /// told yet.
     fn forward_status_to_session(
         &self,
-        followed: &mut WatchedApproval,
+        watched: &mut WatchedApproval,
         state: &v1::Approval,
         notifier: &ApprovalNotifier,
-    ) -> Result<bool, String> {
+    ) -> Result<RequestStatus, String> {
         let id = parse_approval_id(&state.id)?;
-        if id != followed.id {
-            // A voter saw fewer sessions than are waiting, so this session was moved to another
-            // request.
-            followed.id = id.clone();
+        if id != watched.id {
+            // Several sessions can wait on one request. If an approver saw fewer sessions than are
+            // waiting, the control plane moves this one to another request, which is watched now.
+            watched.id = id.clone();
             let expires = self.time_until(state.expires_at_micros);
             notifier.notify(ApprovalUpdate::Pending { id, expires });
         }
 
         match approval_progress(state) {
-            ApprovalProgress::Nothing => Ok(false),
+            ApprovalProgress::Nothing => Ok(RequestStatus::Open),
             // The session is told about its grant only once.
-            ApprovalProgress::Granted if followed.granted => Ok(false),
+            ApprovalProgress::Granted if watched.granted => Ok(RequestStatus::Open),
             ApprovalProgress::Granted => {
-                followed.granted = true;
+                watched.granted = true;
                 notifier.notify(ApprovalUpdate::Granted);
-                Ok(false)
+                Ok(RequestStatus::Open)
             }
-            // This session used it: no other session has its key.
-            ApprovalProgress::Used if followed.granted => Ok(false),
+            // Only this session can use the grant that it was told about, so this is its own use.
+            ApprovalProgress::Used if watched.granted => Ok(RequestStatus::Open),
             ApprovalProgress::Used => Err("its grant was used already".into()),
             ApprovalProgress::Ended(reason) => {
                 notifier.notify(ApprovalUpdate::Ended(reason));
-                Ok(true)
+                Ok(RequestStatus::Ended)
             }
         }
     }
@@ -417,25 +428,25 @@ impl ApprovalClient {
     /// the control plane does not know the request.
     async fn receive_next_approval_state(
         &self,
-        followed: &mut WatchedApproval,
+        watched: &mut WatchedApproval,
     ) -> Option<v1::Approval> {
         let mut backoff = RETRY_BACKOFF;
         loop {
-            if followed.states.is_none() {
-                match self.open_watch_stream(&followed.id, &followed.key).await {
-                    Ok(states) => followed.states = Some(states),
+            if watched.states.is_none() {
+                match self.open_watch_stream(&watched.id, &watched.key).await {
+                    Ok(states) => watched.states = Some(states),
                     Err(status) if status.code() == Code::NotFound => return None,
                     Err(_) => {}
                 }
             }
 
-            if let Some(states) = &mut followed.states
+            if let Some(states) = &mut watched.states
                 && let Some(Ok(approval)) = states.next().await
             {
                 return Some(approval);
             }
 
-            followed.states = None;
+            watched.states = None;
             backoff.wait().await;
         }
     }
@@ -467,11 +478,11 @@ impl ApprovalClient {
 
     /// Reports that the session's grant is no longer in use. Retries until the report is
     /// acknowledged, because the control plane tracks the grant as running until then.
-    async fn report_grant_use_finished(&self, followed: &WatchedApproval) {
+    async fn report_grant_use_finished(&self, watched: &WatchedApproval) {
         let mut backoff = RETRY_BACKOFF;
         loop {
-            let id = followed.id.to_string();
-            let idempotency_key = followed.key.clone();
+            let id = watched.id.to_string();
+            let idempotency_key = watched.key.clone();
             let request = v1::FinishApprovalRequest { id, idempotency_key };
             let result = match self.client() {
                 Ok(mut client) => {
@@ -521,8 +532,8 @@ impl ApprovalClient {
         Ok(call_rpc_with_text_error(self.client()?.find_approvals(request)).await?.approvals)
     }
 
-    async fn withdraw_from_watched_request(&self, followed: &WatchedApproval, reason: &str) {
-        self.withdraw_from_request(followed.id.as_str(), &followed.key, reason).await;
+    async fn withdraw_from_watched_request(&self, watched: &WatchedApproval, reason: &str) {
+        self.withdraw_from_request(watched.id.as_str(), &watched.key, reason).await;
     }
 
     /// Tells the control plane that the statement `key` has stopped waiting for approval `id`.
@@ -547,9 +558,9 @@ impl ApprovalClient {
 
 /// Handles a request that the control plane does not know, for example after its log was restored
 /// from an older copy.
-fn handle_approval_not_found(followed: &WatchedApproval) -> Result<(), String> {
-    if followed.granted {
-        tracing::warn!(approval = %followed.id, "the control plane does not know the approval of a running statement, so it cannot be revoked");
+fn handle_approval_not_found(watched: &WatchedApproval) -> Result<(), String> {
+    if watched.granted {
+        tracing::warn!(approval = %watched.id, "the control plane does not know the approval of a running statement, so it cannot be revoked");
         return Ok(());
     }
     Err("the control plane no longer has the approval request; run the statement again".into())
@@ -590,6 +601,15 @@ fn grpc_error_text(status: Status) -> String {
         Code::Unavailable => "the control plane cannot be reached".into(),
         _ => status.message().to_owned(),
     }
+}
+
+/// Whether an approval request must still be watched.
+#[derive(PartialEq, Eq)]
+enum RequestStatus {
+    /// The request is pending, or its grant may be in use.
+    Open,
+    /// The request has ended, and the session was told so.
+    Ended,
 }
 
 /// The status of an approval request, from the session's point of view.

@@ -17,10 +17,15 @@ use crate::database::registry::served::refresh_database;
 const TEMPLATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ApprovalClient {
-    /// Checks each template whenever its database's catalog changes, and suspends those that are no
-    /// longer intact. Never returns.
+    /// Suspends each template whose database objects have changed since its approval. Never
+    /// returns.
+    ///
+    /// A template is a statement that was approved in advance. It is "intact" while the objects
+    /// that it uses are defined as they were then. Sessions check that before each run, so this
+    /// task only makes the suspension permanent and visible.
     pub(crate) async fn suspend_changed_templates(self, databases: Arc<DatabaseRegistry>) {
-        // For each template, this has the catalog against which it last passed the check.
+        // This maps each intact template to the catalog that it was checked against, so that it is
+        // checked again only when the catalog changes. Rebuilding the map drops removed templates.
         let mut intact: HashMap<ApprovalId, Arc<Catalog>> = HashMap::new();
         loop {
             tokio::time::sleep(TEMPLATE_CHECK_INTERVAL).await;

@@ -196,6 +196,7 @@ impl DatabaseRegistry {
     /// ends when the returned database is dropped.
     fn start_serving(&self, database: Database) -> Arc<dyn ServedDatabase> {
         let name = database.name.clone();
+        // The census, if enabled, audits the sessions and logins that the server itself sees.
         let census = self.census.get();
         let served = (self.factory)(&DatabaseSetup {
             database,
@@ -210,8 +211,9 @@ impl DatabaseRegistry {
             registry: self,
         });
 
-        // Each new view of the catalog rebuilds the state, and may have new classifications to
-        // report.
+        // A view is a snapshot of the catalog and of which columns are sensitive. For each new
+        // view, the state that sessions decide with is rebuilt, and changed classifications are
+        // reported to the control plane.
         let views = served.catalog_watcher().subscribe_to_catalog_view();
         let rebuilding = rebuild_state_on_catalog_change(Arc::downgrade(&served), views.clone());
         let reporting =

@@ -15,8 +15,11 @@ const REPORT_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Timeout of a classification report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reports detected classifications whenever they change. Views in which some tables are not yet
-/// classified are skipped.
+/// Tells the control plane which columns of `database` were detected as sensitive, whenever that
+/// changes. Ends when `views` is closed.
+///
+/// Each view is a snapshot of the catalog with these findings. A view is skipped while some of its
+/// tables are not yet classified.
 pub(super) async fn report_classification_changes(
     database: DatabaseName,
     mut views: watch::Receiver<Option<Arc<DatabaseView>>>,

@@ -265,12 +265,14 @@ pub(crate) struct DatabaseFindings {
 }
 
 impl DatabaseFindings {
-    /// Returns the tables that are new, changed or grown, newest first, because a session may be
-    /// waiting for a new table. Forgets tables that were dropped.
+    /// Returns the tables whose rows must be sampled to find sensitive columns, most urgent first.
+    /// These are the new and altered tables, and those that were scheduled in `to_resample`.
     pub(crate) fn tables_due_for_sampling<'a>(
         &mut self,
         catalog: &'a Catalog,
     ) -> Vec<&'a Relation> {
+        // Bring the findings up to date: forget dropped tables, and give partitions the sensitivity
+        // tags of their parents.
         let still_exists = |oid: &u32| catalog.relation_by_oid(*oid).is_some_and(can_be_sampled);
         self.by_table.retain(|oid, _| still_exists(oid));
         self.inherit_partition_tags(catalog);
@@ -278,7 +280,7 @@ impl DatabaseFindings {
 
         let mut due: Vec<&Relation> =
             catalog.relations().iter().filter(|relation| can_be_sampled(relation)).collect();
-        // The tables that exist at the first call make up the first pass.
+        // The first call records the tables that existed at startup.
         if self.pending_since_start.is_none() {
             self.pending_since_start = Some(due.iter().map(|relation| relation.oid).collect());
         }
@@ -286,12 +288,17 @@ impl DatabaseFindings {
             self.to_resample.contains(&relation.oid) || !self.has_current_findings_for(relation)
         });
 
-        // Tables without current findings come first. In a large database the first pass takes a
-        // while, so its tables that are not known to have rows can wait. A higher OID is newer.
-        let first_pass = self.pending_since_start.as_ref();
+        // The sort key has three parts, and `false` sorts first:
+        //
+        // Tables without current findings precede those that are merely sampled again. Tables from
+        // startup that are not known to have rows can wait, because there may be very many.
+        // Finally, newer tables (higher OIDs) come first, because a session may be waiting for a
+        // new table.
+        let startup_tables = self.pending_since_start.as_ref();
         due.sort_by_cached_key(|relation| {
-            let is_in_first_pass = first_pass.is_some_and(|tables| tables.contains(&relation.oid));
-            let can_wait = is_in_first_pass && relation.row_estimate <= 0.0;
+            let existed_at_startup =
+                startup_tables.is_some_and(|tables| tables.contains(&relation.oid));
+            let can_wait = existed_at_startup && relation.row_estimate <= 0.0;
             let has_findings = self.has_current_findings_for(relation);
             (has_findings, can_wait, Reverse(relation.oid))
         });
@@ -357,9 +364,11 @@ impl DatabaseFindings {
         self.revision
     }
 
-    /// Schedules tables that have doubled in size, and unreadable tables whose backoff has elapsed,
-    /// to be sampled again. `was_away` means that the edge has been disconnected from the database.
-    /// All such tables are then scheduled at once, and otherwise only a few at a time.
+    /// Chooses the tables to sample again, because new rows may hold sensitive data that the last
+    /// sample did not show. `counts` has the server's current row statistics.
+    ///
+    /// Normally only a few tables are scheduled at a time. `was_away` means that the edge has been
+    /// disconnected from the database, and then all due tables are scheduled at once.
     pub(crate) fn schedule_grown_table_resampling(
         &mut self,
         counts: &RowCounts,
@@ -368,17 +377,19 @@ impl DatabaseFindings {
     ) {
         self.inherit_partition_tags(catalog);
 
-        // A server that was paused may have lost its statistics. Any table may have grown then.
+        // A server that was paused may have reset its statistics, which then cannot show growth.
         let was_reset = self.resets != counts.resets;
         self.resets.clone_from(&counts.resets);
 
         let mut due_tables = Vec::new();
         for (oid, table) in &self.by_table {
             let is_due = match table.outcome {
+                // The last sample failed, so it is retried after a delay.
                 SampleOutcome::Busy
                 | SampleOutcome::Locked
                 | SampleOutcome::Refused
                 | SampleOutcome::Hidden => table.schedule.has_backoff_elapsed(),
+                // The last sample succeeded, so it is repeated only if the table has grown.
                 SampleOutcome::Rows | SampleOutcome::Empty => {
                     let stats = counts.stats_for(catalog, *oid);
                     let may_have_grown_while_away = was_away
@@ -396,6 +407,7 @@ impl DatabaseFindings {
         due_tables.sort_unstable();
 
         if was_away {
+            // Until they are sampled, the columns of these tables are not known to be harmless.
             self.maybe_grown.extend(due_tables.iter().map(|(_, oid)| *oid));
         } else {
             due_tables.truncate(GROWN_TABLES_PER_ROUND_MAX);
@@ -447,7 +459,8 @@ impl DatabaseFindings {
     }
 }
 
-/// Samples the tables that are due, until all are done or `is_over` reports a newer catalog.
+/// Reads sample rows from each table that is due, and records in `findings` which of its columns
+/// are sensitive. Stops early if `is_over` returns true, which means that there is a newer catalog.
 ///
 /// Findings made before an error are kept, and the next attempt resumes from there.
 pub(crate) async fn sample_due_tables<C: SampleConnection>(
@@ -466,8 +479,8 @@ pub(crate) async fn sample_due_tables<C: SampleConnection>(
     for relation in due {
         let row_stats = counts.stats_for(catalog, relation.oid);
         let sample = upstream.read_sample(catalog, relation, &counts).await;
-        // If sampling a table breaks the connection, back off as for a locked table, so that it
-        // does not always come first.
+        // If this table broke the connection, it must not come first again and block the others. So
+        // it is recorded as `Busy`, which delays its retry, and the error is returned afterwards.
         let (outcome, rows, connection_error) = match sample {
             Ok((outcome, rows)) => (outcome, rows, None),
             Err(error) => (SampleOutcome::Busy, Vec::new(), Some(error)),
@@ -506,8 +519,11 @@ fn can_be_sampled(relation: &Relation) -> bool {
     kind && !relation.is_system() && !relation.columns.is_empty()
 }
 
-/// Classifies the columns of `relation` from its sampled `rows`. `row_stats` has the server's
-/// statistics at the time of the sample.
+/// Decides which columns of `relation` are sensitive, from its sampled `rows`. Each column gets a
+/// finding, which has a tag if the column is sensitive.
+///
+/// `outcome` says whether the sample succeeded. `row_stats` has the server's statistics at that
+/// time, which determine when the table is sampled again.
 async fn classify_sample(
     relation: &Relation,
     outcome: SampleOutcome,
@@ -521,12 +537,14 @@ async fn classify_sample(
     let classified = tokio::task::spawn_blocking(move || classifier(&[table]));
     let mut findings = classified.await.map_err(|_| ClassifierFailed)?;
 
-    // Note whether an unmasked column had no values in the sample.
+    // An untagged column that had no values may only look harmless. Any write can fill it, so the
+    // schedule must know about it.
     let is_unmasked =
         |index: &usize| findings.get(*index).is_some_and(|finding| finding.tag.is_none());
     schedule.has_empty_column =
         empty_columns::empty_column_indexes(relation, rows).iter().any(is_unmasked);
 
+    // The rows could not be read, and a column's name alone cannot show that it is harmless.
     if outcome.needs_retry() {
         assume_untagged_columns_are_sensitive(relation, outcome, &mut findings);
     }

@@ -50,8 +50,10 @@ impl MysqlClient {
         Self { packets: PacketStream::new(stream, 0), reports, cancel, is_running: false }
     }
 
-    /// Sends a query, and passes its result to `sink`. Returns a command tag such as `SELECT 3`, or
-    /// the statement's error. The outer error means that the connection has failed.
+    /// Sends a query through a session of this edge, and passes its result to `sink`.
+    ///
+    /// Returns `Ok(Ok(tag))` with a command tag such as `SELECT 3`, `Ok(Err(_))` if the statement
+    /// failed, or `Err(_)` if the connection failed.
     async fn exchange(
         &mut self,
         sql: &str,
@@ -72,6 +74,7 @@ impl MysqlClient {
                     match report.severity {
                         "NOTICE" => Self::note_announced_hold(&report, sink),
                         "FATAL" => return Ok(Err(report.into())),
+                        // The error's packet follows, and is then combined with this report.
                         _ => edge_error = Some(report),
                     }
                     continue;
@@ -80,6 +83,7 @@ impl MysqlClient {
             };
 
             match reader.advance(&payload).ok_or(io::ErrorKind::InvalidData)? {
+                // A new result set begins.
                 ReplyPart::ColumnCount => {
                     columns = Vec::new();
                     row_count = 0;
@@ -87,6 +91,7 @@ impl MysqlClient {
                 ReplyPart::Column => {
                     columns.push(parse_column(&payload).ok_or(io::ErrorKind::InvalidData)?);
                 }
+                // The column definitions are complete.
                 ReplyPart::Metadata => sink.set_columns(columns.clone()),
                 ReplyPart::Row => {
                     row_count += 1;
@@ -98,6 +103,7 @@ impl MysqlClient {
             }
         }
 
+        // MySQL sends no command tag, so one is built from the statement's first keyword.
         let keyword = first_keyword(sql);
         let verb = if keyword.is_empty() { "OK" } else { &keyword };
         Ok(Ok(format!("{verb} {row_count}")))

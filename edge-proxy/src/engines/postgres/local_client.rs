@@ -97,9 +97,10 @@ impl PostgresClient {
         Ok((tag, body))
     }
 
-    /// Sends messages that end with Sync, and passes the replies to `sink`. Returns the command
-    /// tag, if there is one. The outer error is a failure of the connection, and the inner error
-    /// a failure of the statement.
+    /// Sends extended-query `messages` that end with Sync, and passes the replies to `sink`.
+    ///
+    /// Returns `Ok(Ok(tag))` with the command tag, which may be empty, `Ok(Err(_))` if the
+    /// statement failed, or `Err(_)` if the messages could not be encoded or the connection failed.
     async fn exchange(
         &mut self,
         messages: io::Result<BytesMut>,
@@ -120,7 +121,8 @@ impl PostgresClient {
                 b'T' => sink.set_columns(parse_row_description(&body)),
                 b'D' => sink.add_row(&parse_data_row(&body)),
                 b'C' => command = take_cstring(&mut &body[..]),
-                // A NoticeResponse may announce that the statement is held for approval.
+                // NoticeResponse. The edge's session reports its policy decisions separately. If
+                // the one for this notice names an approval request, the statement is being held.
                 b'N' => {
                     let decision = self.decisions.take_for(&body);
                     match decision.and_then(|decision| decision.request) {
@@ -128,16 +130,14 @@ impl PostgresClient {
                         None => sink.add_notice(&Diagnostic(&body).field(MESSAGE_FIELD)),
                     }
                 }
-                // ReadyForQuery follows an ErrorResponse, unless the session has ended.
+                // ErrorResponse. ReadyForQuery still follows, unless the session has ended.
                 b'E' => {
                     let decision = self.decisions.take_for(&body);
                     let failure = Diagnostic(&body).to_error(decision);
                     if failure.kind == FailureKind::Lost {
                         return Ok(Err(failure));
                     }
-                    if first_error.is_none() {
-                        first_error = Some(failure);
-                    }
+                    first_error.get_or_insert(failure);
                 }
                 // The start of COPY. Its data would be missing from the result.
                 b'G' | b'H' | b'W' => return Err(io::ErrorKind::Unsupported.into()),

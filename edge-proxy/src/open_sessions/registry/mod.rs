@@ -235,8 +235,12 @@ impl SessionRegistry {
         })
     }
 
-    /// Cancels or terminates a session on behalf of `principal`. Returns false unless a session
-    /// that depends on `principal` has that process id. `statement` is recorded as the reason.
+    /// Cancels the running statement of a session, or terminates the session, as `principal` has
+    /// asked in `stop`. `statement` is the SQL command that asked, which is recorded as the reason.
+    ///
+    /// A principal may stop only sessions whose access depends on it: its own, and those that act
+    /// on its behalf or use its tokens. Returns false if the process id is not that of such a
+    /// session.
     pub fn stop_own_session(
         &self,
         principal: &PrincipalId,

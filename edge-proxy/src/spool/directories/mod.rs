@@ -126,7 +126,9 @@ impl SpoolDirectories {
     }
 }
 
-/// Ships the spools that exited processes left behind, until `shutdown` is cancelled.
+/// Sends the audit records that exited edge processes left behind to the lake, which is the central
+/// audit store. Each process keeps its records in a spool on disk, so this scans for spools with
+/// unsent records until `shutdown` is cancelled.
 pub async fn ship_orphaned_spools(
     spools: SpoolDirectories,
     route: LakeRoute,
@@ -175,13 +177,14 @@ pub async fn ship_orphaned_spools(
     }
 }
 
-/// Ships one spool until the lake has acknowledged all of its records, then closes it.
+/// Sends the audit records in an exited process's `spool` to the lake (the central audit store).
+/// Closes the spool once the lake has acknowledged all of them.
 async fn ship_and_close(spool: Spool, route: LakeRoute, shutdown: CancellationToken) {
     let (status, current_status) = watch::channel(ShipStatus::default());
     let ports = ShipPorts { route, status, metrics: Default::default() };
     let fully_shipped = async {
-        // Even an empty spool must first learn the lake's position, so that no sequence number is
-        // used twice.
+        // `Shipping` means that the shipper has learned the lake's last sequence number. Even an
+        // empty spool must wait for that, so that no sequence number is used twice.
         while *current_status.borrow() != ShipStatus::Shipping
             || spool.stats().records_unshipped > 0
         {

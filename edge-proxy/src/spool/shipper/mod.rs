@@ -253,9 +253,11 @@ async fn request_resume_point(
     Ok((client, reply.map_err(|status| ShipError::from(status).to_string())?.into_inner()))
 }
 
-/// Ships records over one connection, until it ends.
+/// Sends the audit records in `spool` to the lake (the central audit store) over one connection,
+/// until that ends. The caller then reconnects.
 async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
-    // Ask all lakes at once where their chain for this source ends. Only the writer answers.
+    // The lake can have several nodes, of which only the writer answers. Ask them all at once for
+    // the last record that they have from this source.
     let lakes = (ports.route.connect)().map_err(ShipError::Connection)?;
     let source = spool.source_name();
     let attempts = lakes
@@ -266,10 +268,10 @@ async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), Sh
         .await
         .map_err(|error| ShipError::Connection(error.to_string()))?;
 
-    // Continue after that record, provided that the lake's chain matches the spool's.
+    // Continue after that record, provided that its hash is the same in the lake and the spool.
     let resume_after = match find_resume_point(spool, source, &reply) {
         Ok(seq) => seq,
-        // The spool switched to a new stream in the meantime, so the reply does not apply.
+        // The spool took a new source name in the meantime, so the reply does not apply.
         Err(_) if spool.source_name() != source => return Ok(()),
         Err(error) => return Err(error),
     };
@@ -297,8 +299,11 @@ async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), Sh
     }
 }
 
-/// Compares the lake's chain for `source` with the spool's. Returns the sequence number after which
-/// to resume.
+/// Returns the sequence number after which to resume sending audit records to the lake (the central
+/// audit store). `reply` has the lake's last record from `source`.
+///
+/// Records are hash-chained, so equal hashes show that both sides have the same history. Fails if
+/// the lake's history and that of the local `spool` have diverged.
 fn find_resume_point(
     spool: &Spool,
     source: &str,
@@ -336,7 +341,8 @@ fn find_resume_point(
         return Err(ChainDivergence::Forked { seq: lake.seq }.into());
     }
 
-    // L1: this replaces any acknowledgement that was lost, so records are not sent twice.
+    // The lake's last acknowledgement may have been lost. Acknowledge its position now, so that no
+    // record is sent twice (L1).
     spool.acknowledge(lake.seq);
     Ok(lake.seq)
 }

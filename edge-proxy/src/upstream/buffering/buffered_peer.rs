@@ -85,27 +85,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         while !bytes.is_empty() {
-            match Pin::new(&mut self.stream).poll_write(cx, bytes) {
-                Poll::Ready(Ok(0)) => {
-                    return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
-                }
-                Poll::Ready(Ok(count)) => {
-                    bytes.advance(count);
-                    self.unflushed = true;
-                }
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Pending => return Poll::Pending,
+            let count = std::task::ready!(Pin::new(&mut self.stream).poll_write(cx, bytes))?;
+            if count == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+            bytes.advance(count);
+            self.unflushed = true;
         }
         bytes.clear();
 
         // TLS buffers its output, so a write is complete only after a flush.
         if self.unflushed {
-            match Pin::new(&mut self.stream).poll_flush(cx) {
-                Poll::Ready(Ok(())) => self.unflushed = false,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Pending => return Poll::Pending,
-            }
+            std::task::ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+            self.unflushed = false;
         }
         Poll::Ready(Ok(()))
     }
@@ -128,23 +120,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
         let Some(spare) = spare.get_mut(..room) else { return Poll::Pending };
 
         let mut buffer = ReadBuf::uninit(spare);
-        match Pin::new(&mut self.stream).poll_read(cx, &mut buffer) {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-            Poll::Ready(Ok(())) => {
-                let count = buffer.filled().len();
-                self.eof = count == 0;
-                self.extend_receive_buffer(count);
+        std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
 
-                // The read size doubles after a full read, and halves after a small one.
-                if count == room {
-                    self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
-                } else if count < room / 4 {
-                    self.read_bytes = (self.read_bytes / 2).max(READ_BYTES_MIN);
-                }
-                Poll::Ready(Ok(()))
-            }
+        // The new bytes are in the spare capacity, so the inbox is extended to include them.
+        let count = buffer.filled().len();
+        self.eof = count == 0;
+        self.extend_receive_buffer(count);
+
+        // The read size doubles after a full read, and halves after a small one.
+        if count == room {
+            self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
+        } else if count < room / 4 {
+            self.read_bytes = (self.read_bytes / 2).max(READ_BYTES_MIN);
         }
+        Poll::Ready(Ok(()))
     }
 
     /// Extends the receive buffer by `count` bytes that were read into its spare capacity.

@@ -60,8 +60,9 @@ impl CredentialAllowList {
         })
     }
 
-    /// Checks that a database's credential and all of its servers are on the allow lists. The error
-    /// tells the operator which entries to add.
+    /// Checks that a database's credential and all of its servers are on this edge's allow lists,
+    /// which limit the secrets that it reads and the hosts that receive them. The error tells the
+    /// operator which entries to add.
     pub(super) fn check_database(&self, database: &Database) -> Result<(), String> {
         // An entry that ends with `*` matches every name with that prefix.
         let is_listed = |name: &str| {
@@ -72,7 +73,8 @@ impl CredentialAllowList {
         };
 
         let mut missing = Vec::new();
-        // Files and variables have no name to list. Their hosts are checked only if any are listed.
+        // A credential in a file or variable has no name to list (`None`). Its hosts are checked
+        // only if the operator has listed any hosts at all.
         match credential_allow_list_name(&database.credential) {
             None if self.hosts.is_empty() => return Ok(()),
             Some(name) if !is_listed(&name) => {

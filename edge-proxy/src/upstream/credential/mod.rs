@@ -237,21 +237,23 @@ impl UsedCredentials {
         }
     }
 
-    /// Rereads the credential after the server has rejected it. Returns a login that has not been
-    /// rejected yet, if the source has one.
+    /// Rereads the credential after the server has rejected it, in case it was just rotated.
+    /// Returns a login that has not been rejected yet, or `None` if the source has none or cannot
+    /// be read.
     async fn fetch_untried_credential(&self, target: ConnectTarget<'_>) -> Option<StoredLogin> {
         let ConnectTarget { database: Database { credential, .. }, credentials } = target;
         let bypass_cache = true;
 
         // Decide how many times the source is worth reading.
         let read_count = match credential {
-            // The rejected token was generated for that very attempt.
+            // An RDS token is generated for each attempt, so another would be no better.
             CredentialRef::Cloud(CloudCredential::RdsIam(_)) => 0,
-            // Only the first rejected token can have come from the cache.
+            // These tokens are cached. Only the first rejected one can have been a stale copy.
             CredentialRef::Cloud(CloudCredential::CloudSql | CloudCredential::Azure) => {
                 if self.rejected.len() == 1 { 1 } else { 0 }
             }
-            // A rotation changes the database before the store, so the store may need time.
+            // A rotation changes the password in the database before it does in the secret store,
+            // so the store is read several times, with pauses.
             other if other.is_rotated_automatically() => ROTATION_PAUSES_MS.len(),
             _ => 1,
         };

@@ -81,6 +81,8 @@ impl SecretCache {
         read: impl Future<Output = StoreAnswer>,
     ) -> Result<StoredLogin, String> {
         let asked_at = Instant::now();
+
+        // Each secret has a slot with its own lock. A cache that has grown too large is emptied.
         let shared_slot = {
             let mut slots = self.0.lock();
             if slots.len() >= SECRETS_MAX {
@@ -99,6 +101,7 @@ impl SecretCache {
             }
         }
 
+        // Ask the secret store, and cache its answer even if that is an error.
         let answer = tokio::time::timeout(RESPONSE_WAIT_MAX, read).await.unwrap_or_else(|_| {
             Err(StoreError::Unavailable(format!("did not answer within {RESPONSE_WAIT_MAX:?}")))
         });
@@ -106,7 +109,10 @@ impl SecretCache {
         slot.insert(entry).login.clone()
     }
 
-    /// Returns the cache entry that replaces `previous` after the store has given `answer`.
+    /// Returns the cache entry that replaces `previous` after the secret store has given `answer`.
+    ///
+    /// The entry has two time limits. After `ttl`, the store is asked again. After `expires_at`,
+    /// the secret itself is invalid, and cannot be used even if the store is unavailable.
     fn entry_for_answer(
         name: &str,
         answer: StoreAnswer,

@@ -90,7 +90,10 @@ impl ExpectClientFirst {
         Self { salt: verifier.salt(), channel_binding: link, nonce: STANDARD.encode(nonce) }
     }
 
-    /// Parses the client-first-message. Returns the next state and the server-first-message.
+    /// Handles the first message of SCRAM authentication (RFC 5802), in which the client sends a
+    /// nonce. `mechanism` is the variant of SCRAM that the client has selected.
+    ///
+    /// Returns the state that checks the client's final message, and the server's reply.
     pub fn on_client_first(
         self,
         mechanism: &str,
@@ -109,12 +112,15 @@ impl ExpectClientFirst {
         };
         let is_plus = certificate_hash.is_some();
 
+        // The message is a header, which says whether the client uses channel binding, followed by
+        // the "bare" message with the nonce.
         let text = validate_message_text(message)?;
         let (header, bare_message) = split_gs2_header(text)?;
         check_channel_binding_flag(header, is_plus, &channel_binding)?;
 
         let client_nonce = parse_client_nonce(bare_message)?;
 
+        // The reply has both nonces, and the salt and iteration count for hashing the password.
         let nonce = format!("{client_nonce}{server_nonce}");
         let encoded_salt = STANDARD.encode(salt);
         let server_first = format!("r={nonce},s={encoded_salt},i={ITERATIONS}");

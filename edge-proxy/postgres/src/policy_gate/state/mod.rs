@@ -117,15 +117,20 @@ impl DatabaseState {
         self
     }
 
-    /// Returns true if all decision inputs are unchanged, apart from principals, which are part of
-    /// [`ScopeKey`]. Every field is named, so that a new field cannot be overlooked.
+    /// Returns true if every statement gets the same decision under this state as under `before`,
+    /// so that the cached decisions can be kept.
+    ///
+    /// Changes to principals need no comparison, because the cache key ([`ScopeKey`]) includes
+    /// them.
     fn has_same_decision_inputs(&self, before: &Self) -> bool {
+        // The other fields of a state derive from these. Every field of the configuration is named,
+        // so that a new one cannot be overlooked.
         let Self { config, policies, database, catalog, known_columns, roles, .. } = before;
         let EdgeConfig {
             environment,
             disclosure_index,
-            // Only renames read these, and renames are not cached. The rest of a state derives from
-            // the compared fields.
+            // These fields affect a decision only through the compared ones, or if the statement
+            // renames an object. Decisions on renames are never cached.
             epoch: _,
             principals: _,
             groups: _,
@@ -213,7 +218,9 @@ impl DatabaseState {
         Ok(masks)
     }
 
-    /// Returns the scope for `key`, creating it and its masks on first use.
+    /// Returns the "scope" for `key`, and creates it on first use. A scope has the column masks and
+    /// the cached decisions that are shared by all sessions with the same user, role and search
+    /// path.
     pub(super) fn get_or_create_scope(
         &self,
         key: ScopeKey,
@@ -225,8 +232,10 @@ impl DatabaseState {
             return Arc::clone(scope);
         }
 
-        // Evict scopes of past periods, which are never used again, and of this actor's outdated
-        // chains, which rarely are.
+        // Make room first. Rules can depend on the time, so a key has a time period, and past
+        // periods are never used again. A key also has a digest of the user's groups and
+        // delegations (`chain_digest`), and the same user's scopes with another digest are rarely
+        // used again.
         scopes.retain(|cached, _| {
             let is_expired = cached.period < key.period;
             let is_same_actor = cached.client.principal == key.client.principal
@@ -238,7 +247,8 @@ impl DatabaseState {
             scopes.clear();
         }
 
-        // Scopes with equal masks share one copy of them.
+        // The masks of a large database take much memory, so reuse another scope's copy if it is
+        // equal.
         let masks = self.masks(key.login, authorization, now, self.sensitive.list(), &self.catalog);
         let shared_masks = masks.map(|masks| intern_masks(scopes.values(), masks));
         let scope = Arc::new(DecisionScope::new(shared_masks, &self.scope_cache.cache_usage));

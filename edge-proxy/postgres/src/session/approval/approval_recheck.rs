@@ -55,22 +55,29 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Advances the final check of an approved statement, which locks the statement's objects and
-    /// then reads their definitions. Returns `Some(Ok(()))` once the objects can no longer change,
-    /// and `None` while the check is pending.
+    /// Advances the last check before an approved statement runs. Another session could have
+    /// redefined the statement's objects since the approval, so the edge locks them and then
+    /// reloads their definitions. `state` moves from `Open` through `Locking` and `Reading` to
+    /// `Done`.
+    ///
+    /// Returns `None` if it must be called again after the next event, `Some(Ok(()))` once the
+    /// objects are locked and their definitions are current, and `Some(Err(reason))` if the check
+    /// has failed.
     pub(crate) fn advance_approval_recheck(
         &mut self,
         state: &mut RecheckState,
         decision: &PostgresDecision,
-        protocol: ProtocolKind,
+        sent_as: ProtocolKind,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<(), String>> {
-        let Session { gate, protocol: wire, freshness, .. } = self;
-        let locks = match state {
-            RecheckState::Open => freshness.start_locking(decision, protocol, gate, wire, cx),
-            // The locks are held once the probe that takes them has finished.
+        let Session { gate, protocol, freshness, .. } = self;
+        let lock_progress = match state {
+            RecheckState::Open => freshness.start_locking(decision, sent_as, gate, protocol, cx),
+            // A "probe" is a query of the edge's own. The locks are held once their probe has
+            // finished.
             RecheckState::Locking if freshness.probe.is_some() => LockProgress::Waiting,
             RecheckState::Locking => LockProgress::Held,
+            // Wait until the definitions have been read.
             RecheckState::Reading => {
                 if self.freshness.stale.awaiting_reload || self.freshness.probe.is_some() {
                     return None;
@@ -95,7 +102,7 @@ impl<G: Gate> Session<G> {
             }
         };
 
-        match locks {
+        match lock_progress {
             LockProgress::NotNeeded => Some(Ok(())),
             LockProgress::Denied => Some(Err("policy now refuses the statement".to_owned())),
             LockProgress::Waiting => None,
@@ -103,7 +110,8 @@ impl<G: Gate> Session<G> {
                 *state = RecheckState::Locking;
                 None
             }
-            // The objects can no longer change, so their definitions can be read.
+            // The objects can no longer change, so reload their definitions. A session with
+            // uncommitted DDL must read them with a probe on its own connection.
             LockProgress::Held => {
                 *state = RecheckState::Reading;
                 if self.freshness.reload_catalog(cx) == CatalogReload::NeedsProbe {
@@ -114,8 +122,14 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Runs the final check for SQL that stores what it reads and also ends its transaction, so
-    /// that it cannot be rolled back afterwards.
+    /// Protects a query string that stores what it reads and also commits, such as `INSERT ...
+    /// SELECT ...; COMMIT`.
+    ///
+    /// Concurrent DDL could make a statement read data that should be masked. The edge normally
+    /// rolls such a statement back, but cannot do so after a commit. It therefore locks the objects
+    /// and reloads their definitions in advance, as it does for an approved statement.
+    ///
+    /// Returns `Kept` if the SQL may proceed, and `Wait` while the check is pending.
     pub(crate) fn recheck_self_committing_sql(
         &mut self,
         decision: &PostgresDecision,
@@ -129,7 +143,8 @@ impl<G: Gate> Session<G> {
             return LimitCheck::Kept;
         }
 
-        // The check's locks last only until the transaction ends, so they protect nothing later.
+        // The locks last only until the transaction ends, so they cannot protect a statement that
+        // stores data after the COMMIT or ROLLBACK.
         if facts.rows.retention == ValueRetention::KeptBehindEnd {
             return LimitCheck::Refused(gate.refuse(
                 sqlstate::REFUSED,
@@ -170,8 +185,11 @@ impl PreparedNames {
 }
 
 impl FreshnessTracker {
-    /// Prepares and closes `texts` to take their locks, which last until the end of the
-    /// transaction. Returns true if there are replies to wait for.
+    /// Makes the server lock the objects that the SQL statements in `texts` reference, without
+    /// running them. Preparing a statement takes its locks, and they last until the transaction
+    /// ends even if the statement is closed at once.
+    ///
+    /// Returns true if messages were sent, so that the caller must wait for their replies.
     fn lock_objects_by_preparing(
         &mut self,
         permit: PreparePermit,
@@ -201,7 +219,8 @@ impl FreshnessTracker {
         // Use Flush, because Sync would end an implicit transaction.
         write::empty_frame(client_tag::FLUSH, out);
 
-        // Each Parse and each Close has a reply.
+        // Each Parse and each Close has a reply. Queue those as the edge's own, so that they are
+        // not passed on to the client.
         let reply_count = 2 * readable_texts.len();
         for number in 1..=reply_count {
             protocol.replies.pending.push_back(PendingReply::Own { last: number == reply_count });

@@ -96,15 +96,20 @@ impl ChangeTracker {
         is_in_transaction && self.may_hold_locks && can_be_repeated
     }
 
-    /// Refuses a statement that cannot wait for its approval, if no later statement could be
-    /// recognized as identical. That is the case if its meaning depends on the session's state.
+    /// Checks a statement that needs an approval but cannot wait for it, because its transaction
+    /// holds locks. The client must send it again later, and the approval must then mean the same
+    /// thing.
+    ///
+    /// Returns a refusal if the statement's meaning depends on session state that approvers cannot
+    /// see, and `None` if it can safely be repeated.
     pub(crate) fn refuse_unrepeatable(
         &self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
         gate: &impl Gate,
     ) -> Option<DiagnosticMessage> {
-        // Settings do no harm if their values are literals, or if they do not affect the statement.
+        // Approvers are shown the settings that were set to literal values. Other settings are
+        // acceptable only if they do not affect this statement.
         let may_use_time_settings = || gate.may_use_time_settings(decision);
         let has_known_settings = self.settings.are_literal()
             || self.settings.preserves_statement_meaning(decision, bind, may_use_time_settings);

@@ -26,8 +26,12 @@ impl DataCheck {
             Some(row.and_then(frame::read_data_row).is_some_and(|row| row == [Some(&b"f"[..])]));
     }
 
-    /// Returns true if the tables and columns that a held statement drops are known to be empty.
-    /// Returns `None` while the check is pending.
+    /// Finds out whether the tables and columns that a migration's statement drops are empty, in
+    /// which case it needs no approval. The first call sends a query (a "probe") to the server, and
+    /// a later call picks up the answer from `self`.
+    ///
+    /// Returns `None` until the answer is known, `Some(true)` if they are empty, and `Some(false)`
+    /// if they have data or cannot be checked.
     pub(in crate::session) fn poll_destroys_no_data(
         &mut self,
         decision: &PostgresDecision,
@@ -37,7 +41,8 @@ impl DataCheck {
         enforcer: &PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) -> Option<bool> {
-        // Without data to check, the statement stays held.
+        // If the statement is not one whose loss of data can be checked, it still needs its
+        // approval.
         let Some(destroyed) = gate.destroyed_data(decision) else { return Some(false) };
         let query = destroyed.data_exists_sql();
 

@@ -61,7 +61,11 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// Advances the dry run, and returns its result once it is over. Called again after each event.
+/// Advances the dry run of a statement that awaits approval. A dry run executes the statement on
+/// another connection and rolls it back, to show approvers how many rows it would change.
+///
+/// The progress is kept in `changes.dry_run`. Returns `None` if this must be called again after the
+/// next event, and the result once the run has finished or has turned out to be impossible.
 pub(crate) fn advance_dry_run(
     changes: &mut ChangeTracker,
     subject: DryRunSubject<'_>,
@@ -77,25 +81,27 @@ pub(crate) fn advance_dry_run(
         None if has_open_transaction(changes, protocol) => {
             return Some(DryRunResult::not_measured("the client has an open transaction"));
         }
-        // First, the catalog is read again.
+        // First, ask for a reload of the catalog, so that the run is checked against current
+        // definitions.
         None => {
             stale.awaiting_reload = true;
             cx.out.effects.push(Effect::RefreshDatabase);
             DryRunStep::Refreshing
         }
-        // Next, the dry run is checked against that catalog and recorded.
+        // Once the reload is done, check that the run is safe, and write its audit record.
         Some(DryRunStep::Refreshing) if !stale.awaiting_reload => {
             match record_dry_run_intent(changes, subject, gate, enforcer, cx) {
                 Ok(step) => step,
                 Err(reason) => return Some(DryRunResult::not_measured(reason)),
             }
         }
-        // It starts only when its record is durable (E6).
+        // Nothing may run before its audit record is on disk (E6).
         Some(DryRunStep::Recording { seq, request }) if enforcer.recorder.is_durable(seq) => {
             let number = request.number;
             cx.out.effects.push(Effect::DryRun(request));
             DryRunStep::Running { number, started: cx.now }
         }
+        // `Session::on_dry_run` sets this step when the result arrives.
         Some(DryRunStep::Done(result)) => return Some(result),
         Some(unfinished_step) => unfinished_step,
     };
@@ -111,8 +117,11 @@ fn has_open_transaction(changes: &ChangeTracker, protocol: &ProtocolState) -> bo
         || protocol.prepared.portals.values().any(|portal| portal.grant.is_some())
 }
 
-/// Writes the audit record that must precede a dry run. Returns the step that waits for that
-/// record, or the reason why the statement gets no dry run.
+/// Prepares a dry run, which executes a statement on another connection and rolls it back. Checks
+/// that the run is allowed, and writes its "intent": the audit record that precedes any execution.
+///
+/// Returns the step that waits for that record to reach the disk, or the reason why the statement
+/// gets no dry run.
 fn record_dry_run_intent(
     changes: &ChangeTracker,
     subject: DryRunSubject<'_>,
@@ -137,6 +146,7 @@ fn record_dry_run_intent(
     let Ok(seq) = enforcer.recorder.write_intent(decision, &parts, cx.journal, cx.now) else {
         return Err("the edge's audit spool is full".to_owned());
     };
+    // Ask for the audit log to be flushed up to this record.
     cx.out.effects.push(Effect::Sync(seq));
 
     // The request has everything that another connection needs to run the same statement.

@@ -55,7 +55,10 @@ pub(crate) fn find_matching_template(
     may_match.then(|| gate.matching_template(decision))?
 }
 
-/// Checks the template that `json` proposes, and returns the content of its approval request.
+/// Checks a proposal for a template, which is a statement with parameters that is approved once and
+/// can then run without further approvals. `json` has its SQL and its terms.
+///
+/// Returns the content of the approval request, or the error for the client.
 pub(crate) fn evaluate_proposed_template(
     gate: &mut impl Gate,
     json: &str,
@@ -78,7 +81,8 @@ pub(crate) fn evaluate_proposed_template(
     }
     template.validate().map_err(invalid_template_error)?;
 
-    // The approvers are those that the statement would need, or else the default ones.
+    // If policy would require approvers for the statement itself, the template needs the same ones.
+    // Otherwise it gets the default approvers. `quorum` is the number of approvers required.
     let decision = gate.decide(sql.as_bytes(), now);
     let (terms, rules) = match &decision.policy.verdict {
         Verdict::Deny(denial) => {
@@ -101,6 +105,7 @@ pub(crate) fn evaluate_proposed_template(
     }
     writ_postgres::check_template(&sql, template.parameters.len())
         .map_err(invalid_template_error)?;
+    // Tie the template to the current definitions of the objects that it uses.
     gate.bind_template(&sql, &mut template);
 
     Ok(RequestContent {

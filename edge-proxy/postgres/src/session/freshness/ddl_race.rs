@@ -224,8 +224,14 @@ impl<G: Gate> Session<G> {
         self.freshness.ddl_race.stage == ReplyHandling::Looking
     }
 
-    /// Discards the result that starts with `input`, if DDL has invalidated the decisions on the
-    /// running statements. Returns true if the session has ended.
+    /// Checks a result before the client gets it, and replaces it with an error if it may expose
+    /// masked data. `input` has the server's bytes from the start of the result.
+    ///
+    /// The edge masks columns according to the table definitions that it knew when it sent the
+    /// statement. If concurrent DDL has changed those since, the statement has "lost the race", and
+    /// its result is invalid.
+    ///
+    /// Returns true if the session has ended, whatever became of the result.
     #[cold]
     pub(crate) fn discard_result_if_outdated(
         &mut self,
@@ -235,17 +241,20 @@ impl<G: Gate> Session<G> {
         let Session { gate, enforcer, protocol, freshness, masking, changes, .. } = self;
         freshness.ddl_race.note_reply_forwarded();
         freshness.ddl_race.catalog_checked = true;
+        // Capture the running statements before the gate switches to newer definitions.
         let result = UncheckedResult::new(input, gate, &protocol.replies, freshness);
 
-        // Switch to the latest catalog and configuration. If that revokes the session's access, it
-        // ends only after the answer to a change that may have committed (E10).
+        // Load the latest catalog and configuration. That can show that the user has lost access,
+        // which normally ends the session. Two cases delay the end, because a change that may have
+        // committed must not be reported as an error (E10).
         if let Err(revocation) = gate.refresh(cx.now) {
+            // Case 1: the answer has no rows, so it is safe to pass on.
             if commits_without_returning_rows(protocol, &result.running, enforcer) {
                 freshness.ddl_race.has_lost_race = true;
                 return false;
             }
 
-            // An answer with rows is passed on only if it can still be validated.
+            // Case 2: the answer has rows, but can be shown to be valid.
             let can_validate =
                 revocation.leaves_inputs_current() && !freshness.ddl_race.check_failed;
             if can_validate
@@ -255,6 +264,7 @@ impl<G: Gate> Session<G> {
                 return false;
             }
         }
+        // In every other case, lost access ends the session here.
         if let Err(end) = freshness.refresh_config(gate, enforcer, &protocol.replies, cx.now) {
             self.end(end, cx);
             return true;
@@ -268,12 +278,15 @@ impl<G: Gate> Session<G> {
             return self.end_reason.is_some();
         }
 
-        // An error could not undo such a change, whose effect the client can read anyway (E10).
+        // The result is invalid. If it only reports a change that cannot be undone, it is still
+        // passed on, because an error would be false and would hide nothing (E10).
         if commits_without_returning_rows(protocol, &result.running, enforcer) {
             freshness.ddl_race.has_lost_race = true;
             return self.end_reason.is_some();
         }
 
+        // Otherwise the client gets an error. Depending on what has run, the statement must also be
+        // cancelled, or the session ended.
         let is_alone = result.running.len() == 1;
         match protocol.send_race_error(is_alone, &mut freshness.ddl_race, &enforcer.usage, cx) {
             RaceReport::Done => {}
@@ -291,8 +304,11 @@ impl<G: Gate> Session<G> {
 }
 
 impl ProtocolState {
-    /// Sends the client an error in place of a result that DDL has invalidated, if that is enough.
-    /// Returns what is left to do. `is_alone` means that no other statement is pending.
+    /// Handles a result that the client must not see, because concurrent DDL has changed the tables
+    /// by which its masks were chosen. `is_alone` is true if no other statement is pending.
+    ///
+    /// In the simplest case, this sends the client an error instead and returns `Done`. Otherwise
+    /// it sends nothing, and tells the caller to `Cancel` the statement or to `End` the session.
     fn send_race_error(
         &mut self,
         is_alone: bool,
@@ -302,12 +318,14 @@ impl ProtocolState {
     ) -> RaceReport {
         let running = || self.replies.pending.iter().filter_map(PendingReply::running_statement);
 
-        // An error cannot hide effects that survive a rollback, such as an advisory lock.
+        // Effects that survive a rollback, such as an advisory lock, could still reveal a value.
+        // Only ending the session removes them.
         if running().any(|run| may_leave_state_after_rollback(&run.decision)) {
             return RaceReport::End(end_on_ddl_race());
         }
 
-        // A metered statement is cancelled and rolled back, unless it has ended its transaction.
+        // A statement with a meter (a running check of its row limits) can be cancelled like one
+        // that exceeds a limit. That rolls it back, unless it has ended its own transaction.
         if usage.meter.is_some()
             && let Some(run) = running().next()
         {
@@ -398,8 +416,13 @@ impl FreshnessTracker {
         self.withhold_for_catalog_check(gate, replies, cx)
     }
 
-    /// Decides whether the server's next bytes must wait for a check that no DDL has raced with the
-    /// running statement, and starts that check if so.
+    /// Decides whether the server's next bytes may go to the client. Masks are chosen from the
+    /// edge's catalog (its copy of the table definitions), so concurrent DDL can make a result
+    /// unsafe.
+    ///
+    /// Returns `No` if nothing needs to be withheld, and `Yes` while the catalog is being reloaded,
+    /// which this function starts if necessary. Returns `IfOutdated` if the catalog is current, but
+    /// the caller must still validate the result against it.
     #[cold]
     fn withhold_for_catalog_check(
         &mut self,
@@ -408,16 +431,20 @@ impl FreshnessTracker {
         cx: &mut StepContext<'_>,
     ) -> Withholding {
         match self.ddl_race.stage {
+            // The result has already been replaced by an error, and is being discarded.
             ReplyHandling::Dropping => return Withholding::No,
+            // A reload is already under way.
             ReplyHandling::Looking => return self.poll_catalog_check(cx.now),
             ReplyHandling::Pass => {}
         }
 
+        // A slow reply may have waited for the lock of DDL that the edge does not know about.
         let race = &self.ddl_race;
         let is_late = race.is_reply_late_enough_to_check(gate, cx.now);
 
-        // Known DDL causes a check only at the start of a result, so that long-running DDL does not
-        // cause constant checks.
+        // The edge may also know that DDL is in progress, or has not been loaded yet. That causes a
+        // reload only at the start of a result, so that long-running DDL does not cause constant
+        // ones.
         let catalog_freshness = race.catalog_freshness(gate);
         let is_catalog_unsettled = race.at_result_start
             && matches!(catalog_freshness, CatalogFreshness::Changing | CatalogFreshness::Changed);
@@ -534,7 +561,9 @@ impl<'a> UncheckedResult<'a> {
     }
 }
 
-/// Returns true if `result` is valid under the latest catalog.
+/// Returns true if the client may see `result`, although the catalog (the edge's copy of the table
+/// definitions) may have changed since its statements were checked and masked. `gate` must already
+/// have the latest catalog.
 fn is_result_valid(
     gate: &mut impl Gate,
     result: &UncheckedResult<'_>,
@@ -542,10 +571,11 @@ fn is_result_valid(
     cx: &StepContext<'_>,
 ) -> bool {
     let running = result.running.as_slice();
-    // A single DDL statement changes the catalog itself, which is not a race.
+    // A single DDL statement changes the catalog itself, which must not be mistaken for a
+    // concurrent change by another session.
     if let [decision] = running {
-        // Approved DDL had its objects locked and checked before it ran, so the changes are its own
-        // (C4). Functions are not locked.
+        // The objects of approved DDL were locked and checked before it ran, so any change to them
+        // is its own (C4). Functions cannot be locked, so this holds only if it calls none.
         if is_approved_ddl_under_locks(decision) && !gate.calls_user_functions(decision) {
             return true;
         }
@@ -555,7 +585,9 @@ fn is_result_valid(
         }
     }
 
-    // With uncommitted DDL the statements cannot be decided again, so digests are compared.
+    // Normally, each statement is decided again to see whether anything differs. That is not
+    // possible if the session has uncommitted DDL. `earlier_digest` is then set, and the
+    // definitions that the statements use must still have the same digest.
     match result.earlier_digest {
         Some(digest) => digest == dependency_digest(gate, running),
         None => running.iter().all(|decision| is_decision_unchanged(gate, decision, prepared, cx)),
@@ -580,8 +612,11 @@ fn dependency_digest(gate: &impl Gate, running: &[Arc<PostgresDecision>]) -> Bas
     gate.dependency_digest(&running)
 }
 
-/// Returns true if a statement in flight would now be sent with the same SQL, and needs no more
-/// screening than it has. For an EXECUTE, this applies to the prepared statements that it runs.
+/// Decides a running statement again under the latest table definitions, and returns true if its
+/// result is still safe to show. For an EXECUTE, this checks the prepared statements that it runs.
+///
+/// The result is safe if the server would get the same SQL, including the rewriting that masks
+/// columns, and if no more of the result would be screened (scanned for sensitive values).
 fn is_decision_unchanged(
     gate: &mut impl Gate,
     decision: &Arc<PostgresDecision>,
@@ -594,13 +629,14 @@ fn is_decision_unchanged(
     statements.iter().all(|original| {
         let fresh = gate.decide_with_names(original, &names, cx.now);
 
-        // Rules may depend on the time, so a denial alone does not prove a race.
+        // Rules may depend on the time, so a denial alone does not prove that a definition has
+        // changed. The result stands if the statement still uses the same objects and columns.
         if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
             return fresh.facts == original.facts
                 && fresh.touched_columns == original.touched_columns;
         }
 
-        // The classifier can find a column harmless at any time, so less screening is acceptable.
+        // A column can be reclassified as harmless at any time, so needing less screening is fine.
         let is_screened_enough = match (fresh.screening.as_deref(), original.screening.as_deref()) {
             (None, _) => true,
             (Some(_), None) => false,

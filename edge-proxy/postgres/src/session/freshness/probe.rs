@@ -194,8 +194,11 @@ pub(crate) fn encode_probe_messages(name: &[u8], text: &str, out: &mut bytes::By
     write::close_frame(b'S', name, out);
 }
 
-/// Sends the statements of a probe, and expects their replies. `in_series` means that an implicit
-/// transaction is open, which the probe must not end.
+/// Sends a "probe": the edge's own SQL statements `texts`, on the client's connection. Each reply
+/// is queued in `replies` as the edge's own, so that the client does not see it.
+///
+/// `in_series` is true if the client has sent extended-query messages without a Sync yet. They form
+/// an implicit transaction, which the probe must not end.
 fn send_probe(
     freshness: &FreshnessTracker,
     texts: &[&str],
@@ -218,7 +221,8 @@ fn send_probe(
         reply_count += REPLIES_PER_PROBE_STATEMENT;
     }
 
-    // The last of those replies is added below, because it may mark the end of the probe.
+    // Queue all replies but one. The final one is queued below, because without a Sync it must be
+    // marked as the end of the probe.
     for _ in 1..reply_count {
         replies.pending.push_back(PendingReply::Own { last: false });
     }
@@ -272,8 +276,12 @@ pub(crate) enum DecisionReadiness {
 }
 
 impl<G: Gate> Session<G> {
-    /// Brings the name resolution state and the catalog up to date before a statement is decided,
-    /// probing the server if necessary. `text` is the statement's SQL, if it is known.
+    /// Makes sure that the edge knows what the names in the next statement refer to. That depends
+    /// on the session's role, search path and temporary tables (its "names"), and on the catalog.
+    /// If either is stale, this starts to read it, usually with a "probe": the edge's own query.
+    ///
+    /// Returns `Yes` if the statement can be decided now, and `Wait` if this must be called again
+    /// later or the session has ended. `text` is the statement's SQL, if it is known.
     pub(crate) fn refresh_names_and_catalog(
         &mut self,
         text: Option<&[u8]>,
@@ -289,8 +297,9 @@ impl<G: Gate> Session<G> {
             return DecisionReadiness::Yes;
         }
 
-        // Other sessions' DDL can make the state stale too. It may affect only the code that this
-        // session's temporary relations run.
+        // Update the stale flags for other sessions' DDL. Such DDL can change the code that this
+        // session's temporary tables run, such as their triggers. The result is false if that is
+        // the only possible reason for being stale.
         let staleness = freshness.note_changes_of_other_sessions(gate, enforcer, replies, cx.now);
         let is_stale_beyond_temp_code = match staleness {
             Ok(is_stale) => is_stale,
@@ -306,14 +315,16 @@ impl<G: Gate> Session<G> {
             return DecisionReadiness::Yes;
         }
 
-        // A statement that resolves no names needs no probe, unless a commit would run a cursor's
-        // functions. A change to the code of temporary relations is detected again next time.
+        // A statement that uses no names, such as COMMIT, needs no probe. The exception is a
+        // session with a cursor whose functions would run at the commit.
         let retained = masking.screening.retained_data();
         let runs_code_at_commit = retained.is_some_and(|retained| retained.runs_code_at_commit());
         if !runs_code_at_commit
             && let Some(text) = text
             && can_skip_probe(gate, text, is_stale_beyond_temp_code, replies, cx)
         {
+            // If only the code of temporary tables is in doubt, clear the flag. The check above
+            // sets it again for the next statement.
             freshness.stale.names &= is_stale_beyond_temp_code;
             return DecisionReadiness::Yes;
         }
@@ -360,8 +371,12 @@ impl FreshnessTracker {
         Ok(own)
     }
 
-    /// Starts to read the stale names, or else the stale catalog, as soon as that is possible.
-    /// Returns whether the current statement can be decided in the meantime.
+    /// Starts to read whichever is out of date: the session's role and search path (its "names"),
+    /// or else the catalog. A "probe" reads them with the edge's own query on the client's
+    /// connection.
+    ///
+    /// Returns `Wait` if the current statement must wait, and `Yes` if it can be decided without
+    /// them.
     #[inline]
     fn start_reading_stale_state(
         &mut self,
@@ -369,11 +384,13 @@ impl FreshnessTracker {
         enforcer: &PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) -> DecisionReadiness {
-        // A probe follows all earlier replies. It is useless while the server skips to Sync.
+        // A probe can be sent only after all earlier messages are answered.
         if !replies.pending.is_empty() {
             replies.flush(cx);
             return DecisionReadiness::Wait;
         }
+        // After an error, the server ignores every message until Sync. That would include the
+        // probe, and it includes the current statement.
         if replies.skipping_to_sync {
             return DecisionReadiness::Yes;
         }
@@ -412,11 +429,14 @@ impl FreshnessTracker {
             Some(Probe { kind, statements, rows: vec![], answer_count: 0, needs_retry: false });
     }
 
-    /// Schedules a retry of a probe that failed with the SQLSTATE `code`, if it was cancelled or
-    /// hit a conflict. A late cancel request from the client can hit a probe. Returns true if a
-    /// retry was scheduled.
+    /// Handles an error with the SQLSTATE `code` in a probe, which is the edge's own query on the
+    /// client's connection. A probe can fail through no fault of its own: a late cancel request
+    /// from the client can hit it, or it can conflict with another session.
+    ///
+    /// Returns true if the probe is marked to be sent again, and false if the error is final.
     pub(crate) fn schedule_probe_retry(&mut self, code: &[u8], replies: &mut ReplyTracker) -> bool {
-        // A probe without its own Sync ran in the client's series, which its error has aborted.
+        // A probe without a Sync of its own ran in the client's implicit transaction. The error has
+        // aborted that transaction, which a retry cannot repair.
         let awaits_own_sync =
             replies.pending.iter().any(|pending| matches!(pending, PendingReply::OwnSync));
         if !awaits_own_sync {
@@ -424,7 +444,8 @@ impl FreshnessTracker {
         }
         let Some(probe) = self.probe.as_mut() else { return false };
 
-        // A retry is safe outside a transaction, and inside one after the probe's savepoint.
+        // Outside a transaction, a cancelled probe can simply be repeated. Inside one, the error
+        // must first be undone, which requires the probe's savepoint.
         let is_cancelled = code == CANCELLED_SQLSTATE;
         let is_conflict = CONFLICT_SQLSTATES.contains(&code);
         let can_retry = if replies.transaction == TransactionStatus::Idle {
@@ -439,7 +460,7 @@ impl FreshnessTracker {
         probe.needs_retry = true;
         self.probes_cancelled += 1;
 
-        // The server skips the rest of the probe until Sync.
+        // The server skips the rest of the probe until Sync, so stop expecting those replies.
         while matches!(replies.pending.front(), Some(PendingReply::Own { .. })) {
             replies.pending.pop_front();
         }
@@ -456,8 +477,11 @@ impl FreshnessTracker {
         SessionEnd::error(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable)
     }
 
-    /// Applies the result of a probe that read names or the catalog, or that undid a failed one. An
-    /// error ends the session.
+    /// Handles the end of a probe: the edge's own query that reads the session's role and search
+    /// path, or its view of the catalog. Passes the answer to `gate`, unless the probe must be
+    /// retried.
+    ///
+    /// Fails if there is no usable answer, which ends the session.
     pub(crate) fn finish_freshness_probe(
         &mut self,
         probe: Option<Probe>,
@@ -467,14 +491,15 @@ impl FreshnessTracker {
         cx: &mut StepContext<'_>,
     ) -> Result<(), SessionEnd> {
         if let Some(probe) = &probe {
-            // The state stays stale, so the probe is repeated. Its savepoint is rolled back first.
+            // The stale flags are still set, so the probe will be sent again. If it failed inside
+            // the client's transaction, an `Undo` probe first rolls back to its savepoint.
             if probe.needs_retry {
                 if probe.has_savepoint() {
                     self.start_probe(ProbeKind::Undo, &mut protocol.replies, enforcer, cx);
                 }
                 return Ok(());
             }
-            // That rollback has no result to apply.
+            // A completed `Undo` probe has no answer to apply.
             if probe.kind == ProbeKind::Undo && probe.answer_count == probe.statements.len() {
                 return Ok(());
             }
@@ -493,8 +518,9 @@ impl FreshnessTracker {
             return Err(self.on_probe_failed(&reason));
         }
 
-        // Tables that other sessions have just created are classified only after the shared catalog
-        // has been reloaded.
+        // The answer may have tables that other sessions have just created. Their sensitive columns
+        // are identified only when the catalog shared by all sessions is reloaded, so request that.
+        // `should_probe_again` limits how often this is repeated.
         if kind == ProbeKind::Catalog
             && self.should_probe_again(gate.has_unclassified_tables(), cx.now)
         {

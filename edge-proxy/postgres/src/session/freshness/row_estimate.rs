@@ -42,8 +42,11 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Decides `text`, with the planner's estimate if a rule needs it. Returns `None` if the
-    /// decision is pending.
+    /// Returns policy's decision on the SQL `text`. If a rule depends on how many rows the
+    /// statement affects, the query planner is first asked for an estimate.
+    ///
+    /// Returns `None` while that estimate or a reload of the catalog is pending. The caller must
+    /// then try again after the next event.
     pub(crate) fn decide_with_estimate(
         &mut self,
         text: &[u8],
@@ -57,7 +60,9 @@ impl<G: Gate> Session<G> {
         }
         let decision = gate.decide(text, cx.now);
 
-        // After a failed reload, the catalog lacks this session's DDL and cannot resolve names.
+        // If the reload after this session's DDL has failed, names would resolve to outdated
+        // definitions. Refuse this statement, unless it uses no names. Resetting the state lets the
+        // next one try again.
         if freshness.reload == CatalogReloadState::Failed {
             freshness.reload = CatalogReloadState::Done;
             let allows_lock_statement = false;
@@ -70,10 +75,12 @@ impl<G: Gate> Session<G> {
             }
         }
 
-        // If a newer catalog could change a refusal, the statement waits for a reload.
+        // A refusal may be due to an outdated catalog, for example if a table is new. In that case,
+        // reload the catalog and decide again later.
         let reload =
             freshness.reload_catalog_to_retry_refusal(text, &decision, &protocol.replies, cx);
         if let Some(reload) = reload {
+            // A session with uncommitted DDL must read the catalog on its own connection.
             if reload == CatalogReload::NeedsProbe {
                 let _ = self.refresh_names_and_catalog(None, cx);
             }
@@ -89,8 +96,11 @@ impl<G: Gate> Session<G> {
 }
 
 impl FreshnessTracker {
-    /// Decides `text` again with a recent estimate for the same SQL. If there is none, asks the
-    /// planner and returns `None`.
+    /// Supplies the planner's row estimate for a statement whose `decision` needs one.
+    ///
+    /// If a recent estimate for the same SQL `text` is stored, returns a new decision that uses it.
+    /// Otherwise requests an estimate and returns `None`, and the caller tries again once it
+    /// arrives.
     #[inline]
     fn reuse_or_request_estimate(
         &mut self,
@@ -112,7 +122,8 @@ impl FreshnessTracker {
             requested_at: cx.now,
             state: EstimateState::Awaited,
         });
-        // The planner gets the rewritten SQL, so that the decision cannot leak masked values (E3).
+        // An estimate for the original SQL could reveal masked values through the decision. The
+        // planner therefore gets the SQL as rewritten for masking (E3).
         cx.out.effects.push(Effect::Estimate {
             search_path: gate.names().search_path.clone(),
             text: String::from_utf8_lossy(decision.sql_to_send()).into_owned(),

@@ -56,8 +56,10 @@ pub(crate) fn decide_at_parse(
     }
 }
 
-/// Decides a call of `set_config($1, …)` again, now that `bind` supplies the setting's name.
-/// Returns `None` for any other statement, whose `decision` is already final.
+/// Decides a prepared call of `set_config($1, …)` again when its parameters are bound. Policy
+/// depends on which setting is changed, and that is not known until `bind` supplies its name.
+///
+/// Returns the new decision, or `None` for any other statement, whose `decision` is already final.
 #[inline]
 pub(crate) fn decide_at_bind(
     gate: &mut impl Gate,
@@ -79,7 +81,8 @@ pub(crate) fn decide_at_bind(
     let hints = StatementHints { parameters, ..StatementHints::default() };
     let bound_decision = gate.decide_with_hints(&decision.text, hints, now);
 
-    // The server has already prepared the SQL, so the new decision cannot change it.
+    // The new decision may call for rewritten SQL, but the server has already prepared the old SQL.
+    // The statement is then refused.
     let is_denied = matches!(bound_decision.policy.verdict, Verdict::Deny(_));
     if !is_denied && bound_decision.sql_to_send() != decision.sql_to_send() {
         let reason = "the statement must be rewritten for this setting, but is already prepared";

@@ -62,12 +62,14 @@ impl<G: Gate> Session<G> {
     pub fn on_client_bytes(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         let mut consumed = 0;
         while self.end_reason.is_none() {
-            // The parts of a query string that the edge has split come before any new message.
+            // The edge sends some multi-statement query strings one statement at a time. This call
+            // sends the next part if it is due, and new messages wait until all parts are done.
             if self.protocol.split_query.is_some() && self.must_wait_for_split_query(cx) {
                 break;
             }
 
-            // A frame that is forwarded or discarded without buffering continues where it stopped.
+            // Some messages ("frames") are forwarded or discarded piece by piece instead of being
+            // buffered. Finish such a frame before looking for the next header.
             let unread = input.get(consumed..).unwrap_or_default();
             if self.protocol.frames.is_inside_client_frame() {
                 if unread.is_empty() {
@@ -93,13 +95,16 @@ impl<G: Gate> Session<G> {
         consumed
     }
 
-    /// Tracks the session state that a forwarded statement may change.
+    /// Updates the edge's model of the session for a statement that has just been sent to the
+    /// server. Each part of the session is told about the effects that it tracks.
     pub(crate) fn track_session_effects(
         &mut self,
         decision: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) {
         let facts = &decision.facts;
+        // A session on a database role with reduced privileges tracks what it needs to switch
+        // roles.
         if self.login.limited.is_some() {
             login_change::note_statement_forwarded(&mut self.login, decision, &self.protocol, cx);
         }
@@ -107,14 +112,19 @@ impl<G: Gate> Session<G> {
             return;
         }
 
+        // Note how the statement affects the transaction. If it leaves state in a pooled
+        // connection, the session must keep ("pin") that connection.
         self.freshness.ddl_race.note_run_time_name_resolution(facts);
         self.protocol.replies.block.note_statement_forwarded(facts);
         self.lease.pin_if_stateful(facts);
         self.changes.track_statement(decision);
 
+        // If it changes the search path or table definitions, the edge's copies become stale.
         self.freshness.invalidate_for_statement(decision, &self.gate, &self.protocol.replies, cx);
 
-        // Data that the session reads later keeps this statement's screening and limits.
+        // Data that it puts into a cursor or a temporary table is read by later statements. The
+        // rules for hiding sensitive values in that data, and the row limits, must still apply
+        // then.
         self.masking.screening.save_rules_for_later_reads(decision);
         self.masking.screening.track_retained_data(decision, &self.gate, &self.freshness);
         for cursor in &facts.cursors {
@@ -126,9 +136,12 @@ impl<G: Gate> Session<G> {
         track_prepared_names(&mut self.protocol.prepared, decision);
     }
 
-    /// Handles the frame at the start of `input`, which may not have arrived completely. Returns
-    /// the number of bytes consumed, or `None` to wait. A frame that is streamed or discarded
-    /// consumes none here.
+    /// Handles the client message ("frame") at the start of `input`, of which only the header may
+    /// have arrived so far.
+    ///
+    /// Returns `None` if the message must wait or the session has ended, and otherwise the number
+    /// of bytes consumed. That is 0 if the message is to be streamed or discarded: its length is
+    /// then stored in `protocol.frames`, and the caller consumes it as it arrives.
     fn on_frame(
         &mut self,
         header: FrameHeader,
@@ -146,8 +159,9 @@ impl<G: Gate> Session<G> {
             return Some(0);
         }
 
-        // The type and the size are checked at the header, without waiting for the body. A message
-        // that is already buffered needs no more memory.
+        // Check the type and the size without waiting for the body. `message_limit` is lowered when
+        // memory is short, so it does not apply to a message that is already buffered. An oversized
+        // statement gets an error, but any other invalid message ends the session.
         let has_memory = total_len <= protocol.frames.message_limit || input.len() >= total_len;
         let fits = has_memory && total_len <= client_message_bytes_max(tag);
         match tag {
@@ -168,12 +182,14 @@ impl<G: Gate> Session<G> {
             _ => {}
         }
 
-        // A running COPY or a metered statement admits only some messages.
+        // During COPY FROM STDIN, the server accepts only a few kinds of message.
         let is_allowed_in_copy = matches!(tag, COPY_DONE | COPY_FAIL | SYNC | FLUSH);
         if protocol.replies.copy_in == CopyInState::Running && !is_allowed_in_copy {
             self.end(end_on_invalid_message_in_copy(tag), cx);
             return None;
         }
+        // A statement whose rows are being counted against a limit may still be failed by the edge,
+        // so later messages must wait for its outcome.
         if protocol.replies.must_wait_for_metered_statement(tag, &enforcer.usage) {
             protocol.replies.flush(cx);
             return None;
@@ -190,17 +206,20 @@ impl<G: Gate> Session<G> {
             }
         }
 
-        // The message waits for a server connection, and for room among the pending replies.
+        // The session may have to wait for a pooled connection. If that wait was aborted, for
+        // example by a cancel request, the edge answers the message itself.
         let needs_connection = !matches!(tag, TERMINATE | COPY_DONE | COPY_FAIL);
         if needs_connection && lease.must_await_connection(&protocol.replies, enforcer, cx) {
             let is_answered = self.answer_aborted_wait(tag, message, cx);
             return if is_answered { Some(total_len) } else { None };
         }
+        // The number of unanswered messages is bounded too.
         if protocol.replies.pending.len() >= PENDING_REPLIES_MAX {
             protocol.replies.flush(cx);
             return None;
         }
 
+        // Handle the message. Once it is taken, reset the state that belonged to it.
         let outcome = self.on_message(tag, message, cx);
         if outcome != MessageOutcome::Taken {
             return None;
@@ -232,8 +251,15 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Refuses a message in order, without parsing it. Returns `None` to wait. Otherwise returns
-    /// that no bytes were consumed yet, because the whole frame is discarded as it arrives.
+    /// Refuses a client message without reading its body, for example because it is too large.
+    /// `decision` has the reason.
+    ///
+    /// The edge does not send the error directly. It sends the server a message that fails, and
+    /// later replaces the server's error with its own. That keeps the replies in order, and fails
+    /// the transaction as the client expects.
+    ///
+    /// Returns `None` if the message must wait. Otherwise returns `Some(0)`: nothing is consumed
+    /// yet, and `client_discard` makes the caller drop the whole message as it arrives.
     fn refuse_frame(
         &mut self,
         header: FrameHeader,
@@ -246,8 +272,9 @@ impl<G: Gate> Session<G> {
             _ => ProtocolKind::Parse,
         };
 
-        // The server raises the error, so a refusal needs a connection too. If the wait for one was
-        // aborted, the message gets that answer instead.
+        // The failing message needs a connection. If the wait for a pooled one was aborted, for
+        // example by a cancel request, the edge answers the client's message with that error
+        // instead.
         if self.lease.must_await_connection(&self.protocol.replies, &self.enforcer, cx) {
             let is_answered = self.answer_aborted_wait(header.tag, b"", cx);
             if !is_answered {
@@ -264,7 +291,7 @@ impl<G: Gate> Session<G> {
             return None;
         }
 
-        // The refusal is recorded, and a message that fails on the server takes this one's place.
+        // Write the audit record, which may have to wait, and then send the failing message.
         let run =
             try_refuse_statement(&mut self.admission_engine(protocol_kind, None, cx), decision)?;
         let Session { protocol, freshness, lease, .. } = self;
@@ -286,26 +313,33 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Decides SQL, and the prepared statements that it executes, under the configuration of the
-    /// last refresh. Returns `None` if the decision is pending.
+    /// Decides whether the SQL `text` may run in this session. It first asks policy, then applies
+    /// checks that depend on the session's state, and finally includes any prepared statements that
+    /// the SQL executes.
+    ///
+    /// A refusal is a decision too. Returns `None` if the caller must try again after the next
+    /// event.
     pub(crate) fn decide_decoded_sql(
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
         let decision = self.decide_with_estimate(text, cx)?;
-        // This query string must be sent as separate statements, so no other check applies.
+        // This refusal means that the query string must be sent as separate statements, each of
+        // which is then checked by itself.
         if decision.is_refused_by(SEPARATE_STATEMENTS_RULE) {
             return Some(decision);
         }
 
-        // The remaining refusals depend on the state of the session, which policy does not see.
+        // The SQL to send must be representable in the encoding that the server expects.
         let Session { gate, protocol, freshness, masking, lease, .. } = self;
         if let Some(refused) = protocol.refuse_unencodable(&decision, gate) {
             return Some(refused);
         }
 
-        // Names must keep their meaning while the SQL runs. Deployments are exempt from this.
+        // The decision is valid only if names keep their meaning while the SQL runs. The next two
+        // checks refuse SQL for which that is uncertain. Deployments (approved runs of a migration
+        // tool) are exempt from both.
         if freshness.has_uncertain_name_resolution(&decision, gate) && gate.deployment().is_none() {
             return Some(gate.refuse(
                 sqlstate::REFUSED,
@@ -325,7 +359,8 @@ impl<G: Gate> Session<G> {
             return Some(refused);
         }
 
-        // FETCH from a portal is refused, but a pending message may still drop that portal.
+        // FETCH from a portal that Bind has created would bypass the checks of Execute, so it is
+        // refused. If a message in flight may still drop that portal, wait for its reply first.
         if let Some(refused) = protocol.prepared.refuse_portal_fetch(&decision.facts, gate) {
             let first_pending = 0;
             if protocol.replies.awaits_reply_dropping_portals(first_pending, cx) {
@@ -355,14 +390,19 @@ impl<G: Gate> Session<G> {
         self.merge_prepared_decisions(decision, cx)
     }
 
-    /// Combines a decision with the current decisions on the prepared statements that it executes.
-    /// Returns `None` if the result is pending, or if the session has ended.
+    /// Completes the `decision` on SQL that uses objects which the session created earlier. Checks
+    /// that the user may still see the data in its temporary tables and cursors. If the SQL has an
+    /// EXECUTE, returns a decision that also covers the prepared statements that it runs.
+    ///
+    /// A refusal is a decision too. Returns `None` if the caller must try again after the next
+    /// event, or if the session has ended.
     fn merge_prepared_decisions(
         &mut self,
         decision: Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        // Temporary tables and cursors may hold data that the principal may no longer see.
+        // The user's access may have been reduced since the data was read. For temporary tables
+        // that ends the session. For a cursor, only the statement that uses it is refused.
         if let Some(retained) = self.masking.screening.retained_data() {
             if let Err(end) = retained.end_if_temp_data_revoked(&self.gate) {
                 self.end(end, cx);
@@ -376,27 +416,32 @@ impl<G: Gate> Session<G> {
             }
         }
 
-        // Merging decides on the facts alone, which would lose a refusal of the SQL itself.
+        // The combined decision looks only at what the statements read, write and call. It would
+        // lose a refusal that is due to the form of the SQL, so such a refusal is returned as it
+        // is.
         if decision.facts.executes.is_empty() || is_refused_under_every_policy(&decision) {
             return Some(decision);
         }
 
-        let mut prepared = Vec::new();
+        let mut executed_decisions = Vec::new();
         for name in &decision.facts.executes {
             let Session { protocol, lease, .. } = self;
+            // Wait if a message in flight determines which statement has this name.
             if protocol.replies.awaits_statement_definition(name, cx) {
                 return None;
             }
 
-            // `None` stands for an unknown statement, which makes the EXECUTE opaque.
+            // A PREPARE can fail, so the name may have several candidates. If it could also refer
+            // to a statement that the edge does not know, add `None`, which marks the effects as
+            // unknown.
             let name_bytes = name.as_bytes();
             let candidates = protocol.prepared.candidates_for_execute(name_bytes);
             if is_execute_target_uncertain(name_bytes, candidates.len(), &protocol.prepared, lease)
             {
-                prepared.push(None);
+                executed_decisions.push(None);
             }
 
-            // Every statement that the name may refer to is decided again.
+            // Any candidate may be the one that runs, so each must pass under the current policy.
             for candidate in candidates {
                 let fresh = self.decide_with_estimate(&candidate.text, cx)?;
                 let gate = &mut self.gate;
@@ -406,11 +451,11 @@ impl<G: Gate> Session<G> {
                 if is_refused_under_every_policy(&fresh) {
                     return Some(fresh);
                 }
-                prepared.push(Some(fresh));
+                executed_decisions.push(Some(fresh));
             }
         }
 
-        Some(self.gate.decide_execute(&decision, &prepared, cx.now))
+        Some(self.gate.decide_execute(&decision, &executed_decisions, cx.now))
     }
 }
 
@@ -584,7 +629,9 @@ impl ReplyTracker {
 }
 
 impl FreshnessTracker {
-    /// Marks the cached names and definitions that a forwarded statement may change as stale.
+    /// Marks what the edge has cached as stale, if a statement that was just sent may change it:
+    /// the catalog (table definitions), or the name resolution state (role, search path and
+    /// temporary tables). Stale state is read again before a later statement is decided.
     #[inline]
     fn invalidate_for_statement(
         &mut self,
@@ -593,7 +640,7 @@ impl FreshnessTracker {
         replies: &ReplyTracker,
         cx: &mut StepContext<'_>,
     ) {
-        // An opaque statement may change anything (E2).
+        // A statement that could not be analyzed ("opaque") may change anything (E2).
         let facts = &decision.facts;
         let is_opaque = !facts.opaque.is_empty();
         if is_opaque || facts.session.contains(&SessionEffect::Names) {
@@ -602,6 +649,8 @@ impl FreshnessTracker {
 
         if is_opaque || facts.session.contains(&SessionEffect::Definitions) {
             self.stale.invalidate_catalog();
+            // DDL can invalidate other sessions' running statements once it commits, so report it.
+            // It commits at once outside a transaction, and opaque code may commit by itself.
             let is_in_transaction = replies.transaction == TransactionStatus::Open;
             let may_commit = is_opaque || !is_in_transaction;
             self.ddl_race.note_ddl(decision, may_commit, cx);
@@ -611,6 +660,7 @@ impl FreshnessTracker {
             }
         }
 
+        // The end of a transaction either publishes its earlier DDL, or undoes its changes.
         if facts.session.contains(&SessionEffect::TransactionEnd) {
             self.ddl_race.note_possible_commit(cx);
             self.stale.note_possible_rollback();

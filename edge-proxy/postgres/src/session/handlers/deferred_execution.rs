@@ -20,9 +20,12 @@ use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::{Session, StepContext};
 
 impl<G: Gate> Session<G> {
-    /// Returns the current decision for a portal that was bound under different names, definitions
-    /// or policies. Returns `Some(None)` if the portal may no longer run as bound, and `None` if
-    /// the decision is pending.
+    /// Decides a portal's statement again at Execute, because policy, table definitions or "names"
+    /// (the session's role, search path and temporary tables) may have changed since its Bind.
+    ///
+    /// Returns `None` if the caller must try again after the next event, `Some(None)` if the client
+    /// must bind the statement again, and `Some(Some(decision))` otherwise. That decision can be a
+    /// denial.
     pub(crate) fn revalidate_portal(
         &mut self,
         portal: &Portal,
@@ -31,7 +34,9 @@ impl<G: Gate> Session<G> {
         const MUST_BIND_AGAIN: Option<Option<Arc<PostgresDecision>>> = Some(None);
         let original = &portal.decision;
 
-        // The portal keeps the rows of the statement that its EXECUTE named at first (E1).
+        // If the portal's SQL is an EXECUTE, it keeps the rows of the prepared statement that the
+        // name referred to at first. `generation` changes when a prepared statement may have been
+        // replaced, and a new decision might then be about another one (E1).
         let executes_prepared = !original.facts.executes.is_empty();
         if executes_prepared && portal.generation != self.protocol.prepared.generation {
             return MUST_BIND_AGAIN;
@@ -40,8 +45,8 @@ impl<G: Gate> Session<G> {
         // EXECUTE and utility statements resolve names when they run, so the current names apply.
         let has_same_names = portal.names == *self.gate.names();
         if has_same_names || executes_prepared || is_utility(&original.facts) {
-            let on_text = self.decide_again(&original.text, cx)?;
-            return Some(revalidate_under_current_names(portal, on_text, &mut self.gate, cx));
+            let fresh = self.decide_again(&original.text, cx)?;
+            return Some(revalidate_under_current_names(portal, fresh, &mut self.gate, cx));
         }
 
         // Any other statement reads and writes under the names as they were resolved at Bind.
@@ -78,8 +83,12 @@ pub(crate) fn portal_resolves_names_at_run_time(
             && screening.retained_data().is_some_and(|taken| taken.runs_code_at_commit()))
 }
 
-/// Refuses SQL that changes names or definitions if a cursor could then run functions before
-/// the edge can decide again.
+/// Guards against a cursor running functions that policy has not checked.
+///
+/// An open cursor calls its functions only when it is read, or at commit if it is WITH HOLD. SQL
+/// that changes the search path or a definition can change what those functions do. The edge
+/// normally checks the cursor again before it next runs. Returns a refusal if it would have no
+/// chance to, and `None` otherwise.
 #[inline(always)]
 pub(crate) fn refuse_redefinition_under_cursor(
     gate: &mut impl Gate,
@@ -93,10 +102,11 @@ pub(crate) fn refuse_redefinition_under_cursor(
         return None;
     }
 
-    // Another statement in the same query string can run the cursor.
+    // There is no chance if another statement in the same query string runs the cursor.
     let runs_code_in_text = facts.statements > 1 && runs_user_code_through_cursor(screening, facts);
 
-    // So can Sync, which commits an implicit transaction but is not a statement to be refused.
+    // Nor is there one if the next Sync commits an implicit transaction, because a Sync is not a
+    // statement and cannot be refused.
     let commits_at_sync = replies.awaits_sync && replies.transaction == TransactionStatus::Idle;
     let runs_code_at_sync = commits_at_sync
         && screening.retained_data().is_some_and(|retained| retained.runs_code_at_commit());
@@ -145,8 +155,10 @@ fn revalidate_under_current_names(
     Some(fresh)
 }
 
-/// Decides a portal's statement again under the names of its Bind. Returns `None` if the portal
-/// must be bound again.
+/// Decides a portal's statement again at Execute, after the session's role or search path has
+/// changed. The server resolved the statement's names at Bind, so those from that time are used.
+///
+/// Returns the new decision, which can be a denial, or `None` if the client must bind again.
 #[inline]
 fn revalidate_under_bound_names(
     portal: &Portal,
@@ -161,7 +173,8 @@ fn revalidate_under_bound_names(
         return Some(fresh);
     }
 
-    // The functions that it calls resolve their names later, so they are checked again.
+    // The bodies of user-defined functions resolve their names only when they run. Those functions,
+    // including the ones in a cursor that it reads, must be allowed under the current names.
     if original.facts.may_run_user_code() && !gate.may_run_user_code(&original.facts) {
         return None;
     }
@@ -169,7 +182,7 @@ fn revalidate_under_bound_names(
         return Some(refused);
     }
 
-    // The SQL of a bound portal cannot be changed.
+    // The new decision may call for other SQL, such as other masks, but a portal's SQL is fixed.
     if fresh.sql_to_send() != original.sql_to_send() {
         return None;
     }

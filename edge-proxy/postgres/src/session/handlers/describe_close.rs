@@ -16,6 +16,9 @@ use crate::wire::frame::{self, client_tag, target_kind};
 
 impl<G: Gate> Session<G> {
     /// Handles a complete Describe or Close message, which names a prepared statement or a portal.
+    ///
+    /// Returns `Taken` once the message is forwarded or refused, and `Wait` if it must stay in the
+    /// input.
     pub(crate) fn on_describe_or_close(
         &mut self,
         tag: u8,
@@ -34,7 +37,8 @@ impl<G: Gate> Session<G> {
             return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
         }
 
-        // The message waits while pending replies can change which statement has this name.
+        // An unanswered Parse or DEALLOCATE can change which statement has this name, so wait for
+        // it.
         let is_statement = kind == target_kind::STATEMENT;
         if is_statement && protocol.replies.is_pooled_statement_pending(name, lease) {
             return MessageOutcome::Wait;
@@ -48,7 +52,9 @@ impl<G: Gate> Session<G> {
             return MessageOutcome::Taken;
         }
 
-        // A pooled connection may not have the statement yet, so it is prepared before Describe.
+        // With pooling, the session may have prepared the statement on another connection. It must
+        // then be prepared on this one before it can be described, which needs a current policy
+        // decision.
         if is_statement && !lease.is_dedicated() {
             match self.ensure_prepared(name, cx) {
                 None => return MessageOutcome::Wait,

@@ -77,8 +77,11 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             || session.refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes
     }
 
-    /// Returns the decision on executing the portal. `Err` is a refusal, and `None` means that the
-    /// decision is pending.
+    /// Decides whether the portal that this Execute message names may run.
+    ///
+    /// Returns `None` if the caller must try again after the next event, and `Some(Err(refusal))`
+    /// if the message cannot be accepted. `Some(Ok(_))` has policy's decision, which can still be a
+    /// denial, together with the portal's bind values and any approval that it has already used.
     #[inline(always)]
     fn decide(
         &self,
@@ -94,14 +97,17 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         let types = Arc::clone(&portal.types);
         let grant = portal.grant;
 
-        // The decision from Bind holds until one of its inputs changes. An EXECUTE is always
-        // decided again, because its target can change at any time.
+        // The decision from Bind is valid until policy, the catalog or the search path changes,
+        // which changes the version. The exception is the SQL command EXECUTE, because the prepared
+        // statement that it names can be replaced at any time.
         let is_decision_current =
             portal.version == session.gate.version() && portal.decision.facts.executes.is_empty();
         let decision = if is_decision_current {
             Arc::clone(&portal.decision)
         } else {
             let portal = portal.clone();
+            // `?` returns if the new decision is pending. The `else` means that the portal is
+            // unusable.
             let Some(revalidated) = session.revalidate_portal(&portal, cx)? else {
                 let reason = "names, definitions or rules changed between Bind and Execute";
                 return Some(Err(session.gate.refuse(sqlstate::REFUSED, reason, "bind again")));
@@ -109,6 +115,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             revalidated
         };
 
+        // The statement must not redefine anything that an open cursor could then run unchecked.
         let Session { gate, protocol, masking, .. } = session;
         let facts = &decision.facts;
         if let Some(refused) =
@@ -117,7 +124,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             return Some(Err(refused));
         }
 
-        // FETCH from a portal is refused, but a pending message may still drop that portal.
+        // FETCH from a portal that Bind has created would bypass the checks of Execute, so it is
+        // refused. If a message in flight may still drop that portal, wait for its reply first.
         if let Some(refused) = protocol.prepared.refuse_portal_fetch(facts, gate) {
             let first_pending = 0;
             if protocol.replies.awaits_reply_dropping_portals(first_pending, cx) {
@@ -129,8 +137,12 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         Some(Ok(ExecuteDecision { decision, bind, types, grant, metered: false }))
     }
 
-    /// Checks that the statement's limits can be enforced now, and notes in `decided` whether it
-    /// needs a meter.
+    /// Determines whether the statement needs a "meter", and stores the answer in `decided`. A
+    /// metered statement runs alone while the edge counts its rows, and can be stopped and rolled
+    /// back.
+    ///
+    /// Returns `Kept` if the statement may proceed, `Wait` if earlier replies must arrive first,
+    /// and `Refused` if its limits cannot be enforced.
     #[inline(always)]
     fn check_limits(
         &self,
@@ -138,7 +150,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         decided: &mut ExecuteDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        // The statement may first have to move to a connection with another login.
+        // The statement may need another database role, and so another connection. If so, it waits
+        // for the switch or is refused.
         let decision = &decided.decision;
         if let Some(check) =
             routing::route_statement_to_login(session, decision, RouteStage::Execute, cx)
@@ -151,8 +164,9 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             return LimitCheck::Kept;
         }
 
-        // A meter lets the edge count a statement's rows and stop it. A suspended portal needs one
-        // too, because it resumes even if its names have been redefined in the meantime.
+        // A meter is needed if policy limits the rows, if the changed rows must be measured, or if
+        // an approval covers only so many. An Execute with a row limit needs one too if it has
+        // masked data: its portal can be suspended, and resume after DDL has changed its tables.
         let Session { gate, enforcer, protocol, freshness, lease, .. } = session;
         let replies = &mut protocol.replies;
         let facts = &decision.facts;
@@ -179,7 +193,11 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         if must_wait { LimitCheck::Wait } else { LimitCheck::Kept }
     }
 
-    /// Admits the Execute, which includes its audit record and any approval that it needs.
+    /// Obtains permission to send this Execute, which takes an audit record and any approval that
+    /// policy requires. Also starts the "meter" that counts the statement's rows against its
+    /// limits.
+    ///
+    /// The outcome says whether the message may go, must wait, or is refused.
     fn admit(
         &self,
         session: &mut Session<G>,
@@ -190,7 +208,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         let ExecuteDecision { decision, bind, types, grant, metered } = decided;
         let meter = MeterPlan::Start { cursor: Some(self.portal), is_required: *metered };
 
-        // A statement that was already admitted at Bind only needs its meter.
+        // Planning can run functions, so some statements were already approved and recorded at
+        // Bind. Their first Execute uses that permit, and only needs its meter.
         if session.protocol.has_recorded_binds()
             && let Some(AdmittedBind { permit, run }) =
                 session.protocol.take_admission_recorded_at_bind(self.portal, decision, cx)
@@ -199,8 +218,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             return AdmissionOutcome::Go(permit, run);
         }
 
-        // A further Execute of an approved portal continues the same statement, so it needs no new
-        // approval.
+        // `grant` is set if an earlier Execute of this portal has used an approval. Fetching more
+        // rows continues the same statement, so it needs no new one.
         let parameters = BindParameters { tail: bind, types };
         if let Some(used_grant) = *grant {
             let mut engine = session.admission_engine(ProtocolKind::Execute, Some(parameters), cx);
@@ -210,7 +229,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         session.admit(decision, ProtocolKind::Execute, Some(parameters), ready, meter, cx)
     }
 
-    /// Forwards the admitted Execute `message`, after the edge's own messages that it needs.
+    /// Sends the Execute `message` to the server, preceded by any messages that the edge needs for
+    /// itself. `permit` proves that the statement may run, and `run` tracks it until its reply.
     fn send(
         self,
         session: &mut Session<G>,
@@ -223,20 +243,24 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         let Session { enforcer, protocol, freshness, masking, lease, .. } = session;
         run.row_limit = self.row_limit;
 
-        // Changed rows are measured by reading the server's counts before and after the statement.
+        // To find out how many rows a statement changes, the edge reads the server's counters
+        // before and after it. This sends the first reading, if one is needed.
         if enforcer.usage.is_metering(run.number) {
             let usage = &mut enforcer.usage;
             row_counts::send_initial_row_count_probe(&decision, protocol, freshness, usage, cx);
         }
 
+        // Later Executes of this portal continue under the same approval.
         protocol.keep_approval_for_portal(self.portal, &permit);
         protocol.warn_if_portal_writes_masks(self.portal, &decision, masking, enforcer, cx);
 
-        // Rows can be searched for sensitive values only if their columns are known.
+        // The reply to Execute does not describe its columns. If its rows must be scanned for
+        // sensitive values, the edge sends a Describe of its own.
         let replies = &mut protocol.replies;
         masking.screening.describe_portal_if_inspected(self.portal, &decision, replies, cx);
 
-        // PREPARE and DEALLOCATE must find the same names as on a dedicated connection.
+        // A pooled connection may have other prepared statements than this session has. Correct
+        // that if the statement is a PREPARE or a DEALLOCATE, which would notice the difference.
         lease.sync_statement_names(&decision.facts, protocol, cx);
 
         cx.out.statement_buffer(permit).extend_from_slice(message);
@@ -245,6 +269,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         // Track what the statement changes in the session, and expect its reply.
         session.track_session_effects(&decision, cx);
         let Session { protocol, changes, .. } = session;
+        // If it changes a setting, keep its bind values, which approvers of later statements must
+        // see.
         if !decision.facts.settings.is_empty() {
             bound_settings::note_setting_values(
                 &protocol.prepared,

@@ -170,13 +170,14 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         let version = gate.version();
         let prepared = PreparedStatement { decision, types, described_types: None, version };
 
-        // A pooled connection may already have the statement.
+        // A pooled connection may already have this statement. The Parse is then not forwarded.
         let is_handled = lease.handle_pooled_parse(self.name, &prepared, protocol, cx);
         if is_handled {
             return;
         }
 
-        // The client's own bytes are sent only if the SQL needs neither rewriting nor encoding.
+        // Forward the client's bytes if possible. The message is rebuilt if the edge has changed
+        // the SQL, for example to mask columns, or if non-ASCII text needs encoding.
         let is_unchanged = prepared.decision.changed_sql().is_none() && self.text.is_ascii();
         if is_unchanged {
             cx.out.prepare_buffer(permit).extend_from_slice(message);
@@ -227,8 +228,12 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         session.refresh_names_and_catalog(text, cx) == DecisionReadiness::Yes
     }
 
-    /// Returns the prepared statement to bind, with a current decision. `Err` is a refusal, and
-    /// `None` means that the decision is pending.
+    /// Looks up the prepared statement that this Bind message names, and checks that policy still
+    /// permits it.
+    ///
+    /// Returns `None` if the caller must try again after the next event, `Some(Err(refusal))` if
+    /// the Bind is refused, and `Some(Ok(_))` with the statement and its current decision
+    /// otherwise.
     #[inline(always)]
     fn decide(
         &self,
@@ -244,19 +249,24 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
             return Some(Err(refused));
         };
 
-        let mut renewed = match session.revalidate_prepared(self.statement, prepared, cx)? {
-            Ok(renewed) => renewed,
+        // Policy may have changed since Parse. `?` returns if the new decision is pending.
+        let mut revalidated = match session.revalidate_prepared(self.statement, prepared, cx)? {
+            Ok(revalidated) => revalidated,
             Err(refused) => return Some(Err(refused)),
         };
 
-        // The bind values matter if they name a setting, or if they may be masks to write back.
+        // Two things are known only from the bind values (`self.tail`). One is which setting a call
+        // of `set_config($1, …)` changes.
         let gate = &mut session.gate;
-        let decision = &renewed.prepared.decision;
-        renewed.bind_decision = bound_settings::decide_at_bind(gate, decision, self.tail, cx.now);
+        let decision = &revalidated.prepared.decision;
+        revalidated.bind_decision =
+            bound_settings::decide_at_bind(gate, decision, self.tail, cx.now);
+        // The other is whether the client writes back a mask (a placeholder that it was shown in
+        // place of a real value). Such an assignment is left out, so that the real value survives.
         if !decision.mask_write_backs.is_empty() {
-            renewed.omit_mask_assignments(gate, self.tail, cx);
+            revalidated.omit_mask_assignments(gate, self.tail, cx);
         }
-        Some(Ok(renewed))
+        Some(Ok(revalidated))
     }
 
     #[inline(always)]
@@ -295,35 +305,41 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         session.admit_bind(decided.decision(), bind, ready, cx)
     }
 
-    /// Forwards the Bind `message`, and remembers its portal. `admitted` is set if the statement
-    /// was already admitted and recorded for its Execute.
+    /// Sends the Bind `message` to the server, and remembers the portal that it creates.
+    ///
+    /// `revalidated` is the prepared statement with its current decision. A statement normally gets
+    /// its approval and its audit record at Execute. If planning it can run functions, it has got
+    /// them already, and `admitted` holds the result.
     fn send(
         self,
         session: &mut Session<G>,
         permit: PreparePermit,
-        renewed: RevalidatedStatement,
+        revalidated: RevalidatedStatement,
         admitted: Option<Box<AdmittedBind>>,
         message: &[u8],
         cx: &mut StepContext<'_>,
     ) {
         let Session { gate, enforcer, protocol, lease, .. } = session;
-        let types = Arc::clone(renewed.prepared.known_parameter_types());
-        let decision = protocol.store_revalidated(self.statement, renewed, lease, cx);
+        let types = Arc::clone(revalidated.prepared.known_parameter_types());
+        // Storing the statement also prepares it again, if the server has outdated SQL or none.
+        let decision = protocol.store_revalidated(self.statement, revalidated, lease, cx);
 
-        // The server plans the statement now, which may run functions.
+        // Bind plans the statement, which may run functions. If it can leave state in a pooled
+        // connection, the session must keep ("pin") that connection from now on.
         lease.pin_if_stateful(&decision.facts);
         cx.out.prepare_buffer(permit).extend_from_slice(message);
         protocol.replies.mark_series_open();
 
         if self.portal.is_empty() {
-            // The unnamed portal is replaced even if the Bind fails.
+            // The old unnamed portal is gone even if the Bind fails, so stop counting its rows.
             enforcer.usage.forget_cursor(self.portal);
         } else {
-            // The name is kept so that FETCH from this portal can be refused.
+            // FETCH from this portal would bypass the checks of Execute, so remember to refuse it.
             protocol.prepared.bound_portals.insert(truncate_portal_name(self.portal).into());
         }
 
-        // The portal's first Execute takes over an admission that was made at Bind.
+        // Keep an early admission for the portal's first Execute, and its approval for the later
+        // ones.
         let mut grant = None;
         if let Some(mut admitted) = admitted {
             grant = admitted.permit.grant();
@@ -342,8 +358,10 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
             types,
             grant,
         };
+        // The row limits apply to all Executes of the portal together, as they do for a cursor.
         let with_hold = false;
         enforcer.usage.open_cursor(self.portal, &portal.decision.policy.limits, with_hold);
+        // The portal is stored now, and `undo` reverts that if the server rejects the Bind.
         let undo = protocol.prepared.set_portal(self.portal, Some(portal));
         protocol.replies.pending.push_back(PendingReply::Bind(undo));
     }
@@ -368,19 +386,24 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Revalidates a prepared statement under the latest configuration. Returns `Err` if it is now
-    /// denied, and `None` if the decision is pending.
+    /// Brings the policy decision on the prepared statement `name` up to date before it is used,
+    /// and determines whether the server must prepare it again.
+    ///
+    /// Returns `None` if the caller must try again after the next event, `Some(Err(denial))` if
+    /// policy now denies the statement, and `Some(Ok(_))` otherwise.
     fn revalidate_prepared(
         &mut self,
         name: &[u8],
         prepared: PreparedStatement,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
-        // A decision holds until one of its inputs changes. An EXECUTE is always decided again,
-        // because its target can change without a change of configuration (E1).
+        // The old decision is valid until policy, the catalog or the search path changes, which
+        // changes the version. The exception is the SQL command EXECUTE, because the statement that
+        // it names can be replaced at any time (E1).
         let version = self.gate.version();
         let executes_prepared = !prepared.decision.facts.executes.is_empty();
         if prepared.version == version && !executes_prepared {
+            // With pooling, the session may now be on a connection that lacks the statement.
             let needs_prepare = !self.lease.backend_has_statement(name, &prepared);
             return Some(Ok(RevalidatedStatement {
                 prepared,
@@ -390,13 +413,15 @@ impl<G: Gate> Session<G> {
             }));
         }
 
+        // Repeat both steps of the decision that was made at Parse.
         let on_text = self.decide_again(&prepared.decision.text, cx)?;
         let fresh = bound_settings::decide_at_parse(&mut self.gate, on_text, cx.now);
         if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
             return Some(Err(fresh));
         }
 
-        // The server must prepare the statement again if it has other SQL under this name, or none.
+        // The new decision may call for other SQL, such as other masks. The server must then
+        // prepare the statement again, as it must if this connection lacks it.
         let has_new_sql = fresh.sql_to_send() != prepared.decision.sql_to_send();
         let renewed = PreparedStatement { decision: fresh, version, ..prepared };
         let needs_prepare = has_new_sql || !self.lease.backend_has_statement(name, &renewed);
@@ -408,8 +433,11 @@ impl<G: Gate> Session<G> {
         }))
     }
 
-    /// Ensures that a pooled connection has this session's statement under `name`. Returns `Err` if
-    /// the statement is now denied, and `None` if the decision is pending.
+    /// Prepares the session's statement `name` on its current connection, if that lacks it. With
+    /// pooling, the client may have prepared it on another one.
+    ///
+    /// Returns `Some(Ok(()))` once that is done, `Some(Err(refusal))` if the statement is unknown
+    /// or now denied, and `None` if the caller must try again later or the session has ended.
     pub(super) fn ensure_prepared(
         &mut self,
         name: &[u8],

@@ -127,8 +127,12 @@ impl ReplyTracker {
         self.push_query(run);
     }
 
-    /// Refuses a fast-path function call if the equivalent SELECT would need masking or metering
-    /// (E2). Otherwise returns `decision`, which is the decision on that SELECT.
+    /// Checks a FunctionCall message, which calls a function by OID without any SQL. `decision` is
+    /// policy's decision on the equivalent SELECT.
+    ///
+    /// The message is forwarded unchanged, so the edge can neither hide sensitive values in its
+    /// result nor count its rows. Returns a refusal if the SELECT would need either (E2), and
+    /// otherwise `decision` itself.
     fn refuse_masked_or_metered_call(
         &self,
         decision: Arc<PostgresDecision>,

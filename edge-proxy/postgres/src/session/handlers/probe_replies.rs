@@ -74,8 +74,9 @@ impl FreshnessTracker {
 }
 
 impl<G: Gate> Session<G> {
-    /// Passes the result of a completed probe to the part of the session that started it. The
-    /// session ends if that fails.
+    /// Handles the end of a probe, which is a query that the edge has sent on the client's
+    /// connection for its own purposes. Passes the result to the part of the session that asked for
+    /// it, and ends the session if that part cannot use it.
     pub(crate) fn finish_probe(&mut self, cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, lease, changes, login, .. } = self;
         let Some(probe) = freshness.probe.take() else {
@@ -88,8 +89,10 @@ impl<G: Gate> Session<G> {
 
         let last_row = probe.rows().last().map(Vec::as_slice);
         let result = match probe.kind() {
+            // This probe only takes locks, and has no result.
             ProbeKind::Lock => Ok(()),
-            // The counts after a statement release its completion message, which was withheld.
+            // The edge holds back a statement's CommandComplete until its changed rows are counted.
+            // If this was the final count, that message is returned, and is handled now.
             ProbeKind::RowCounts => {
                 let completion =
                     row_counts::on_row_counts(gate, last_row, &protocol.replies, enforcer, cx.now);
@@ -99,11 +102,13 @@ impl<G: Gate> Session<G> {
                 }
                 Ok(())
             }
+            // This probe says whether the objects that a migration drops hold any data.
             ProbeKind::Data => {
                 changes.data_check.on_row(last_row);
                 Ok(())
             }
-            // A change of login is not retried.
+            // These probes carry the session's settings to a connection of another database role. A
+            // failed one is not retried.
             ProbeKind::LoginChange if probe.needs_retry() => {
                 Err(freshness.on_probe_failed("the query was cancelled"))
             }

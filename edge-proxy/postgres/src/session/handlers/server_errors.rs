@@ -29,8 +29,11 @@ pub(super) struct ServerError<'m> {
 }
 
 impl<G: Gate> Session<G> {
-    /// Handles an ErrorResponse from the server, and forwards it to the client. `whole` is the
-    /// complete message, and `body` is the part after its header.
+    /// Handles an ErrorResponse from the server: updates the session's state, and passes the error
+    /// on. `whole` is the complete message, and `body` is the part after its header.
+    ///
+    /// The edge refuses a statement by making the server fail in its place. The pending message
+    /// then has a `refusal`, which the client gets instead of the server's error.
     pub(crate) fn on_error_response(
         &mut self,
         whole: &[u8],
@@ -41,7 +44,8 @@ impl<G: Gate> Session<G> {
             self;
         let code = frame::error_field(body, field_tag::SQLSTATE).unwrap_or_default();
 
-        // Any error ends a COPY and aborts the work of the transaction.
+        // Any error ends a COPY and aborts the transaction's work. Tell the parts of the session
+        // that track uncommitted effects.
         protocol.replies.copy_in = CopyInState::No;
         freshness.stale.note_possible_rollback();
         masking.guesses.on_command_failed(&protocol.replies);
@@ -57,12 +61,13 @@ impl<G: Gate> Session<G> {
         // The error answers the oldest pending message.
         let ddl_race = &freshness.ddl_race;
         match protocol.replies.pending.front_mut() {
-            // It belongs to no statement, so it has no position to correct.
+            // The error belongs to no statement, so there is no position in SQL to correct.
             None | Some(PendingReply::Sync | PendingReply::OwnSync) => {
                 let error = ServerError { whole, refusal: None, positions: ErrorPositions::Kept };
                 protocol.forward_error(error, gate, ddl_race, login, &mut enforcer.usage, cx);
             }
-            // Its position must refer to the client's SQL, and not to the SQL that the edge sent.
+            // A simple query has failed. The edge may have rewritten or split its SQL, so the
+            // error's position is translated back to the text that the client sent.
             Some(PendingReply::Query(run)) => {
                 run.note_error(code);
                 let refusal = run.refusal.clone();
@@ -73,7 +78,8 @@ impl<G: Gate> Session<G> {
                 let error = ServerError { whole, refusal: refusal.as_deref(), positions };
                 protocol.forward_error(error, gate, ddl_race, login, &mut enforcer.usage, cx);
             }
-            // The server rejected a message of the extended query protocol.
+            // A message of the extended query protocol has failed. The server skips all further
+            // messages until Sync, so those fail too.
             Some(pending) => {
                 let refusal = pending.refusal().cloned();
                 let positions = protocol.error_position_mapping(body);
@@ -81,7 +87,8 @@ impl<G: Gate> Session<G> {
                 protocol.forward_error(error, gate, ddl_race, login, &mut enforcer.usage, cx);
                 protocol.fail_rest_of_series(code, gate, freshness, lease, enforcer, cx);
 
-                // A waiting message will be skipped, and the next one needs its own admission (E1).
+                // A message that still waits for its approval or its audit record will be skipped
+                // as well. Drop that progress, so that the next statement cannot inherit it (E1).
                 if protocol.replies.skipping_to_sync {
                     self.abandon_admission("an earlier message in its series failed", cx);
                 }
@@ -91,7 +98,9 @@ impl<G: Gate> Session<G> {
 }
 
 impl ProtocolState {
-    /// Sends the client an error of the server, redacted or replaced if necessary.
+    /// Sends the client an error that the server has raised. The error is replaced if the edge has
+    /// a better one, edited if it could reveal sensitive data or needs a correction, and otherwise
+    /// passed on unchanged.
     pub(super) fn forward_error(
         &self,
         error: ServerError<'_>,
@@ -105,25 +114,30 @@ impl ProtocolState {
         let body = frame::body(whole);
         let len_before = cx.out.to_client.len();
 
-        // The edge's own error replaces the server's if the edge has provoked it, or if the server
-        // has rejected a row that contains masks.
+        // `refusal` is set if the edge has made the server fail on purpose, in order to refuse a
+        // statement. The edge also has its own error for a row that was rejected because it
+        // contains masks.
         let masked_row_error =
             if refusal.is_none() { masked_row_rejected_error(body) } else { None };
-        let refusal = refusal.or(masked_row_error.as_ref());
+        let own_error = refusal.or(masked_row_error.as_ref());
 
-        // `None` means that the body is unchanged.
-        let redacted = if refusal.is_none() {
+        // Edit the body in two steps: remove sensitive values, and then shorten it or add a hint.
+        // Each step gives `None` if it changes nothing.
+        let redacted_body = if own_error.is_none() {
             redact_diagnostic_fields(gate, body, self, ddl_race)
         } else {
             None
         };
-        let edited =
-            shorten_and_add_hint(redacted.as_deref().unwrap_or(body), login, usage).or(redacted);
+        let edited_body =
+            shorten_and_add_hint(redacted_body.as_deref().unwrap_or(body), login, usage)
+                .or(redacted_body);
 
-        let final_body = edited.as_deref().unwrap_or(body);
+        // A constraint violation quotes the offending row. That is either removed, or recorded as
+        // read.
+        let final_body = edited_body.as_deref().unwrap_or(body);
         let redacts_row = self.must_redact_row_else_note_read(final_body, gate, cx);
-        let is_changed = positions != ErrorPositions::Kept || redacts_row || edited.is_some();
-        match refusal {
+        let is_changed = positions != ErrorPositions::Kept || redacts_row || edited_body.is_some();
+        match own_error {
             Some(message) => cx.out.send_diagnostic(message, self.charset, server_tag::ERROR),
             None if is_changed => {
                 let redaction = write::ErrorRedaction { positions, redacts_row };
@@ -149,8 +163,11 @@ impl ProtocolState {
         }
     }
 
-    /// Returns true if a constraint violation quotes a row or key of a relation that has masked or
-    /// forbidden columns (E3). A row that the client will see counts as read.
+    /// Examines the `body` of a server error for a quoted row or key, such as a constraint
+    /// violation has. Returns true if the quotation must be removed, because its table has columns
+    /// that the user may not see (E3).
+    ///
+    /// If the quotation may stay, this tells `gate` that the user has read a row of that table.
     fn must_redact_row_else_note_read(
         &self,
         body: &[u8],
@@ -170,7 +187,7 @@ impl ProtocolState {
             let text = self.charset.decode(field(name)).ok()?;
             String::from_utf8(text.into_owned()).ok()
         };
-        // A missing or undecodable name could be any relation.
+        // If the table's name is missing or unreadable, it could be any table, so remove the row.
         let Some(schema) = decoded_field(field_tag::SCHEMA) else { return true };
         let Some(table) = decoded_field(field_tag::TABLE) else { return true };
 
@@ -181,8 +198,12 @@ impl ProtocolState {
         is_hidden
     }
 
-    /// Removes the messages that the server skips after an error, up to the next Sync, and reverts
-    /// them in reverse order. Returns the statements among them in their original order.
+    /// Updates the queue of unanswered messages after an error in the extended query protocol. The
+    /// server then skips every message until the next Sync, so those are removed, and their effects
+    /// on the edge's record of prepared statements and portals are undone.
+    ///
+    /// Returns the removed statements in their original order, so that their failure can be
+    /// recorded.
     pub(crate) fn skip_to_sync(
         &mut self,
         freshness: &mut FreshnessTracker,
@@ -199,7 +220,8 @@ impl ProtocolState {
         self.replies.block.is_open_until_sync = false;
         // If no Sync has been sent yet, the server also skips the messages that are still to come.
         self.replies.skipping_to_sync = sync_position.is_none();
-        // A reading of row counts is skipped with its statement.
+        // If the edge's own query for counting changed rows is in flight, the server skips that
+        // too.
         freshness.probe.take_if(|probe| probe.counts_rows());
 
         // The edge has assumed that each message succeeds. Revert them, starting with the last.

@@ -97,6 +97,12 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         Some(Ok(QueryDecision { decision, metered: false }))
     }
 
+    /// Makes the last checks on a simple query, and stores in `decided` whether it needs a "meter".
+    /// A metered statement runs alone while the edge counts its rows, and can be stopped and rolled
+    /// back.
+    ///
+    /// Returns `Kept` if the query may proceed, `Wait` if it must be checked again later, and
+    /// `Refused` if it cannot run safely.
     #[inline(always)]
     fn check_limits(
         &self,
@@ -104,7 +110,8 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         decided: &mut QueryDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        // A simple query has no bind values, so only its SQL can write back redacted text.
+        // The client must not overwrite real text with a redacted copy that it was shown. A simple
+        // query has no bind values, so only its SQL is checked for that.
         let decision = &decided.decision;
         let write_back_refusal =
             screened_write_back::refuse_redacted_write_back(&mut session.gate, decision, &[]);
@@ -112,13 +119,15 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             return check;
         }
 
-        // The statement may have to run on the session's other login.
+        // The statement may need another database role, and so another connection. If so, it waits
+        // for the switch or is refused.
         let routed = routing::route_statement_to_login(session, decision, RouteStage::Start, cx);
         if let Some(check) = routed {
             return check;
         }
 
-        // A denied statement does not run, so it needs no meter.
+        // A meter is needed if policy limits the rows, if the changed rows must be measured, or if
+        // an approval covers only so many. A denied statement does not run, so it needs none.
         let policy = &decision.policy;
         let is_denied = matches!(policy.verdict, Verdict::Deny(_));
         let portal = None;
@@ -145,7 +154,9 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             return LimitCheck::Refused(refused);
         }
 
-        // SQL that ends its own transaction cannot be rolled back, so it is checked beforehand.
+        // The meter cannot roll back SQL that commits by itself, so such SQL is checked for
+        // concurrent DDL in advance. A statement that needs an approval gets that check after the
+        // approval.
         if matches!(policy.verdict, Verdict::Allow) {
             return session.recheck_self_committing_sql(decision, cx);
         }
@@ -163,6 +174,8 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         session.admit(&decided.decision, ProtocolKind::Simple, None, ready, meter, cx)
     }
 
+    /// Sends a simple query to the server, preceded by any messages that the edge needs for itself.
+    /// `permit` proves that the query may run, and `run` tracks it until its reply.
     fn send(
         self,
         session: &mut Session<G>,
@@ -172,6 +185,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         _: &[u8],
         cx: &mut StepContext<'_>,
     ) {
+        // Tell the client if the query works on masks (placeholders) instead of real values.
         let no_bind_values = &[];
         session.masking.warn_mask_write_back(
             &decision,
@@ -182,8 +196,9 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         );
 
         if session.enforcer.usage.is_metering(run.number) {
-            // The edge must be able to roll back a statement that exceeds a limit. It sends BEGIN
-            // now, and the statement once the transaction is open.
+            // The query's rows are counted against a limit, so the edge must be able to roll it
+            // back. Outside a transaction, it sends only BEGIN now, and the query once that is
+            // answered.
             if session.protocol.replies.needs_implicit_tx(&decision) {
                 return session.protocol.begin_implicit_tx(
                     permit,
@@ -193,6 +208,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
                     cx,
                 );
             }
+            // Changed rows are counted by reading the server's counters before and after the query.
             row_counts::send_initial_row_count_probe(
                 &decision,
                 &mut session.protocol,
@@ -202,9 +218,11 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             );
         }
 
-        // Bring the connection's prepared statements up to date, then forward the query.
+        // A pooled connection may have other prepared statements than this session has, which
+        // PREPARE and DEALLOCATE would notice. A simple query also drops the unnamed statement.
         session.lease.sync_statement_names(&decision.facts, &mut session.protocol, cx);
         session.lease.note_unnamed_dropped(&mut session.protocol.prepared);
+        // Send the SQL as the edge has rewritten it, instead of the client's bytes.
         let sql = session.protocol.encoded_sql(&decision);
         write::query_frame(sql, cx.out.statement_buffer(permit));
 

@@ -37,9 +37,13 @@ impl<G: Gate> Session<G> {
     /// Processes bytes from the server and returns the number consumed. Call it again with the
     /// remaining bytes when more arrive. Call [`Session::on_client_bytes`] afterwards, because a client
     /// message may have been waiting for these replies.
+    ///
+    /// Columns are masked according to the table definitions at the time when a statement was sent.
+    /// If concurrent DDL may have changed those, its result is held back until it has been checked.
     pub fn on_upstream_bytes(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
-        // E3: the rows after a partly sent one may have been computed much later, so they get a
-        // check of their own. The input is split at the end of the partly sent frame.
+        // That check can happen only between messages. A statement that calls functions can be
+        // affected by DDL at any row (E3). If `input` finishes a partly forwarded message and then
+        // has more, handle the two parts separately, so that the later messages get their check.
         let frame_bytes_left = self.protocol.frames.upstream_forward;
         if frame_bytes_left > 0
             && self.freshness.ddl_race.resolves_names_at_run_time()
@@ -53,8 +57,7 @@ impl<G: Gate> Session<G> {
             return used + self.on_upstream_bytes(later_frames, cx);
         }
 
-        // Concurrent DDL may have outdated the decision on a statement. Its result can be withheld
-        // only between frames.
+        // Between messages, check whether the result may be passed on. Returning 0 holds it back.
         if !input.is_empty() && frame_bytes_left == 0 {
             match self.freshness.must_withhold_result(&self.gate, &self.protocol.replies, cx) {
                 Withholding::No => {}
@@ -68,7 +71,8 @@ impl<G: Gate> Session<G> {
             }
         }
 
-        // Account for other sessions' use of shared budgets.
+        // A read budget is shared with the user's other sessions. Charging it now also brings in
+        // what they have used.
         if self.enforcer.usage.must_charge_eagerly() {
             self.enforcer.usage.charge(self.gate.budgets(), cx.now);
         }
@@ -91,10 +95,15 @@ impl<G: Gate> Session<G> {
         })
     }
 
-    /// Forwards the frames in `input` until one has to wait. Returns the number of bytes consumed.
+    /// Passes the server's messages ("frames") in `input` on to the client, until one is incomplete
+    /// or has to wait. Returns the number of bytes consumed.
+    ///
+    /// A frame is either dropped because a limit is exceeded, scanned for sensitive values
+    /// ("screened"), given to a handler, or passed through unchanged.
     fn forward_replies(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
-        // Consecutive frames are forwarded with one copy. `input[unsent..used]` has been consumed,
-        // but not yet copied to the client.
+        // Unchanged frames are not copied one by one. They accumulate in `input[unsent..used]`,
+        // which is copied to the client before anything else is sent or dropped, and after the
+        // loop. The loop's value is the error that ends the session, if there is one.
         let mut used = 0;
         let mut unsent = 0;
         let fault = loop {
@@ -107,13 +116,14 @@ impl<G: Gate> Session<G> {
                 break None;
             }
 
-            // Finish the current frame before reading the next header.
+            // Finish a frame that is being streamed or dropped before reading the next header.
             if protocol.frames.upstream_forward > 0 {
                 used += subtract_up_to(&mut protocol.frames.upstream_forward, unread.len());
                 continue;
             }
             if protocol.frames.upstream_discard > 0 {
-                // Everything before the dropped frame has been forwarded.
+                // The accumulated bytes were copied when the drop began, so only dropped ones are
+                // skipped.
                 used += subtract_up_to(&mut protocol.frames.upstream_discard, unread.len());
                 unsent = used;
                 continue;
@@ -125,7 +135,8 @@ impl<G: Gate> Session<G> {
                 Err(violation) => break Some(end_on_unexpected_reply(violation)),
             };
 
-            // A frame that is screened for sensitive values is sent by itself, once it is complete.
+            // `screen` has the rules if the frame must be screened. It is then sent by itself, once
+            // it is complete.
             let screen = masking.screening.rules_for_reply(header.tag, &protocol.replies);
             if screen.is_some() {
                 forward_byte_range_to_client(&mut enforcer.usage, input, unsent, used, cx);
@@ -137,7 +148,8 @@ impl<G: Gate> Session<G> {
                 }
             }
 
-            // Count the frame against the statement's limits. Output beyond a limit is dropped.
+            // Count the frame against the statement's limits, and record the sensitive values in
+            // it.
             let Some(action) = self.meter_and_index_frame(header, unread, cx) else { break None };
             let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
             let usage = &mut enforcer.usage;
@@ -161,13 +173,16 @@ impl<G: Gate> Session<G> {
                 masking.screening.screen_and_forward(&screen, whole, gate, replies, usage, cx);
                 unsent = used + header.total_len;
             } else if freshness.check_for_masked_columns(header, unread, gate, cx) {
-                // The frame waits for the catalog check that has just started.
+                // The result has a column that should have been masked, or an unknown one. The
+                // frame waits for the reload of the catalog that this call has started.
                 break None;
             } else if !replies.is_pass_through(header.tag) {
                 forward_byte_range_to_client(usage, input, unsent, used, cx);
+                // The handler sends the client whatever it should get.
                 self.dispatch_reply(header.tag, whole, cx);
                 unsent = used + header.total_len;
             } else if let Err(fault) = replies.match_pass_through_to_request(header, usage) {
+                // The frame would be passed through, but it does not answer the oldest request.
                 break Some(end_on_unexpected_reply(fault));
             }
             used += header.total_len;
@@ -178,13 +193,14 @@ impl<G: Gate> Session<G> {
         used
     }
 
-    /// Consumes a result that is being discarded after a DDL race (see
-    /// [`crate::session::freshness::ddl_race`]). Returns the number of bytes consumed.
+    /// Consumes a result that the client must not see, because concurrent DDL has invalidated its
+    /// masks (see [`crate::session::freshness::ddl_race`]). The client has already been sent an
+    /// error in its place. Returns the number of bytes consumed.
     fn discard_replies(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         // The input may begin with the remainder of a frame that is being skipped.
-        let mut used = subtract_up_to(&mut self.protocol.frames.upstream_discard, input.len());
+        let mut consumed = subtract_up_to(&mut self.protocol.frames.upstream_discard, input.len());
         while self.end_reason.is_none() && self.freshness.ddl_race.is_discarding_replies() {
-            let unread = input.get(used..).unwrap_or_default();
+            let unread = input.get(consumed..).unwrap_or_default();
             let parsed = self.protocol.replies.parse_next_frame_header(unread, &self.freshness);
             let header = match parsed {
                 Ok(Some(header)) => header,
@@ -199,14 +215,15 @@ impl<G: Gate> Session<G> {
             let Session { protocol, freshness, .. } = self;
             if freshness.is_streamed_message(header.tag) {
                 protocol.frames.upstream_discard = header.total_len;
-                used += subtract_up_to(&mut protocol.frames.upstream_discard, unread.len());
+                consumed += subtract_up_to(&mut protocol.frames.upstream_discard, unread.len());
                 continue;
             }
 
             let Some(whole) = unread.get(..header.total_len) else { break };
-            used += header.total_len;
+            consumed += header.total_len;
 
-            // Notifications and ReadyForQuery still reach the client.
+            // Notifications are not part of the result, so they still reach the client. So does
+            // ReadyForQuery, for which this call also ends the discarding.
             match freshness.ddl_race.is_forwarded_while_discarding(header.tag) {
                 Ok(true) => {
                     self.dispatch_reply(header.tag, whole, cx);
@@ -216,7 +233,8 @@ impl<G: Gate> Session<G> {
                 Err(end) => self.end(end, cx),
             }
 
-            // Handle any other message as usual, then take back what that sent to the client.
+            // Any other message must still update the session's state. Run its usual handler, and
+            // then take back what that has written for the client.
             let output_len_before = cx.out.to_client.len();
             let bytes_counted_before = self.enforcer.usage.bytes_to_client;
             if self.protocol.replies.is_pass_through(header.tag) {
@@ -236,7 +254,7 @@ impl<G: Gate> Session<G> {
             self.enforcer.usage.bytes_to_client = bytes_counted_before;
         }
 
-        used
+        consumed
     }
 
     /// Finishes a batch of input by ending the session after a fault, recording disclosures and charging usage.
@@ -255,14 +273,19 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Handles a message that must be parsed. The handler depends on the type of the message, and
-    /// on the oldest request that is still unanswered.
+    /// Passes a complete server message to its handler.
+    ///
+    /// The server answers in order, so the message belongs to the oldest entry of
+    /// `replies.pending`. That entry is either a request of the client, or one that the edge has
+    /// added, whose replies the client must not see. A "probe" (`Own`, `OwnSync`) is a query of the
+    /// edge's own.
     fn dispatch_reply(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, masking, lease, .. } = self;
         let body = whole.get(HEADER_BYTES..).unwrap_or_default();
 
         match (tag, protocol.replies.pending.front()) {
-            // An error while the edge counts changed rows is treated as the statement's own.
+            // The probe that counts a statement's changed rows also runs its deferred constraints,
+            // so an error in it is treated as the statement's own.
             (server_tag::NOTICE | server_tag::ERROR, Some(PendingReply::Own { .. }))
                 if freshness.probe.as_ref().is_some_and(Probe::counts_rows) =>
             {
@@ -297,15 +320,17 @@ impl<G: Gate> Session<G> {
                 self.on_transaction_status(body, cx);
                 self.finish_probe(cx);
             }
-            // ParseComplete or CloseComplete.
+            // ParseComplete or CloseComplete, while the edge prepares a statement again.
             (b'1' | b'3', Some(PendingReply::Renewal(_))) => {
                 protocol.replies.pending.pop_front();
             }
             (server_tag::CLOSE_COMPLETE, Some(PendingReply::Known(_))) => {
                 protocol.replies.pending.pop_front();
-                // The edge sent a Close in place of the client's Parse.
+                // The pooled connection already had the statement, so the edge sent a harmless
+                // Close in place of the client's Parse. The client still expects ParseComplete.
                 send_to_client(&mut enforcer.usage, PARSE_COMPLETE, cx);
             }
+            // The edge has asked for a portal's columns, in order to scan its rows.
             (
                 server_tag::ROW_DESCRIPTION | server_tag::NO_DATA,
                 Some(PendingReply::Description),
@@ -314,6 +339,7 @@ impl<G: Gate> Session<G> {
                 server_tag::ERROR,
                 Some(PendingReply::Renewal(_) | PendingReply::Known(_) | PendingReply::Description),
             ) => self.on_error_response(whole, body, cx),
+            // The edge has sent its own BEGIN, COMMIT or ROLLBACK around a statement.
             (_, Some(PendingReply::Wrap(_))) => self.on_implicit_tx_reply(tag, whole, body, cx),
             (_, Some(PendingReply::Own { .. } | PendingReply::OwnSync)) => {
                 match freshness.on_probe_reply(tag, body, &mut protocol.replies, enforcer, cx) {
@@ -340,7 +366,9 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Handles a reply to the edge's own BEGIN, COMMIT or ROLLBACK.
+    /// Handles a reply to the BEGIN, COMMIT or ROLLBACK that the edge has put around a client's
+    /// query, in order to be able to undo it. To the client, all of that must look like one
+    /// statement.
     fn on_implicit_tx_reply(
         &mut self,
         tag: u8,
@@ -356,7 +384,8 @@ impl<G: Gate> Session<G> {
                 let action =
                     protocol.replies.on_implicit_tx_error(body, &mut masking.guesses, usage);
                 if action == FrameAction::Pass {
-                    // E3: a deferred constraint or trigger can quote a row.
+                    // At COMMIT, a deferred constraint or trigger can quote a row, so the error is
+                    // redacted as usual (E3). Its position does not refer to the client's SQL.
                     let error =
                         ServerError { whole, refusal: None, positions: ErrorPositions::LeftOut };
                     protocol.forward_error(error, gate, &freshness.ddl_race, login, usage, cx);
@@ -374,6 +403,10 @@ impl<G: Gate> Session<G> {
 
     /// Handles the end of a statement's result: a CommandComplete, an EmptyQueryResponse or a
     /// PortalSuspended message.
+    ///
+    /// The message tells the client that its statement has succeeded. If the statement has a
+    /// "meter", which counts its rows against limits, the message may therefore be delayed or
+    /// dropped.
     pub(crate) fn on_command_complete(
         &mut self,
         tag: u8,
@@ -383,7 +416,8 @@ impl<G: Gate> Session<G> {
     ) {
         let Session { gate, enforcer, protocol, freshness, masking, changes, login, .. } = self;
 
-        // The completion of a measured statement waits until its changed rows have been counted.
+        // If the changed rows must be counted first, the message is stored. This function is called
+        // with it again once the count has arrived.
         let usage = &mut enforcer.usage;
         if usage.meter.is_some()
             && row_counts::defer_command_complete(protocol, whole, freshness, usage, cx)
@@ -393,12 +427,15 @@ impl<G: Gate> Session<G> {
 
         protocol.replies.copy_in = CopyInState::No;
         let command = command_tag(tag, body);
-        // A connection that is set aside keeps its own prepared statements, which stay tracked.
+        // A successful PREPARE shows that older statements of that name are gone. That does not
+        // hold while the session is temporarily on a second connection, because the first one keeps
+        // its own.
         if command == b"PREPARE" && !login.has_connection_set_aside() {
             protocol.prepared.note_prepare_succeeded(&protocol.replies.pending);
         }
 
-        // Changes to masked columns count as guesses at their values until they are committed.
+        // A write to a masked column can test a guess at its value and then be rolled back. Such
+        // writes are counted, and charged to the user's budget unless they commit.
         match tag {
             server_tag::COMMAND_COMPLETE => {
                 masking.guesses.on_command_complete(command, gate, &protocol.replies, cx)
@@ -433,7 +470,9 @@ impl<G: Gate> Session<G> {
             _ => self.end(end_on_unexpected_reply("an unexpected command completion"), cx),
         }
 
-        // If another statement follows, the server resolves its names only now.
+        // If another statement follows, the server starts it only now. Concurrent DDL may have
+        // invalidated its masks in the meantime, so its result may have to be held back or
+        // discarded.
         match self.freshness.note_statement_end(&self.gate, &self.protocol.replies, cx) {
             Withholding::No | Withholding::Yes => {}
             Withholding::IfOutdated => _ = self.discard_result_if_outdated(&[], cx),
@@ -455,13 +494,14 @@ impl<G: Gate> Session<G> {
         let is_open = self.protocol.replies.transaction != TransactionStatus::Idle;
         let is_all_answered = self.protocol.replies.pending.is_empty();
         if is_open {
+            // The status is current only if no later message can have changed it.
             if is_all_answered {
                 self.freshness.ddl_race.on_transaction_status(is_open, cx);
             }
             return;
         }
 
-        // The transaction has ended.
+        // The transaction has ended, which releases its locks and drops its portals.
         self.changes.end_transaction(had_failed, is_all_answered);
         self.protocol.prepared.forget_portals(&mut self.protocol.replies.pending);
         if let Some(login) = &mut self.login.limited {
@@ -469,24 +509,27 @@ impl<G: Gate> Session<G> {
         }
 
         if !self.protocol.replies.pending.is_empty() {
-            // Messages sent after this Sync are already in the next transaction. Their changes are
-            // handled when it ends.
+            // Messages that were sent after this query or Sync are already in the next transaction.
+            // The state below may include their changes, so it is reset only when that one ends.
             return;
         }
 
-        // The transaction's DDL is now either committed or gone.
+        // The transaction's DDL is now either committed or gone, and so are its cursors, apart from
+        // those declared WITH HOLD.
         self.freshness.ddl_race.on_transaction_status(is_open, cx);
         self.masking.screening.drop_non_holdable_cursors(&mut self.enforcer.usage);
         self.freshness.forget_transaction_state(&mut self.gate);
     }
 
-    /// Handles a ReadyForQuery, which answers the oldest pending Query or Sync.
+    /// Handles a ReadyForQuery, which ends the answer to the oldest pending Query or Sync. Passes
+    /// it on, writes the outcome of a Query to the audit log, and notes the new transaction status.
     #[inline(always)]
     fn on_ready_for_query(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
 
-        // For a metered statement, the edge may first have to count the changed rows or end the
-        // transaction. The client then gets a later ReadyForQuery instead.
+        // A statement with a "meter" has its rows checked against limits. The edge may still have
+        // to count its changed rows, or to commit or fail its transaction. These calls then send
+        // the necessary messages, and the client gets the ReadyForQuery that follows those instead.
         let usage = &mut enforcer.usage;
         if usage.meter.is_some() {
             if row_counts::defer_ready_for_query(protocol, freshness, usage, cx) {
@@ -503,6 +546,8 @@ impl<G: Gate> Session<G> {
             Some(PendingReply::Query(_)) => {
                 let completed = protocol.replies.pending.pop_front();
                 if let Some(run) = completed.and_then(PendingReply::into_running) {
+                    // `sqlstate` is set by an error of the server, and `refusal` by one of the
+                    // edge.
                     let has_failed = run.sqlstate.is_some() || run.refusal.is_some();
                     protocol.send_ready_for_query(whole, has_failed, usage, cx);
                     if run.sqlstate.is_none() {
@@ -516,7 +561,8 @@ impl<G: Gate> Session<G> {
             }
             Some(PendingReply::Sync) => {
                 protocol.replies.pending.pop_front();
-                // In a split query string, a Sync stands for a Query that the server skipped.
+                // `has_failed` matters only while the edge runs a query string one statement at a
+                // time. A Sync occurs there only if the server has skipped one of those statements.
                 let has_failed = true;
                 protocol.send_ready_for_query(whole, has_failed, usage, cx);
             }
@@ -588,8 +634,10 @@ impl ReplyTracker {
             && !self.pending.front().is_some_and(PendingReply::is_internal)
     }
 
-    /// Matches a pass-through message to the pending queue. The error describes an unexpected
-    /// reply.
+    /// Does the bookkeeping for a server message that goes to the client unchanged. If the message
+    /// completes the oldest unanswered request, that request is removed from `pending`.
+    ///
+    /// Fails if the message cannot be the answer to that request, which is a protocol violation.
     #[inline]
     fn match_pass_through_to_request(
         &mut self,
@@ -602,9 +650,13 @@ impl ReplyTracker {
             | (server_tag::CLOSE_COMPLETE, Some(PendingReply::Close(_)))
             | (server_tag::ROW_DESCRIPTION, Some(PendingReply::Describe(_)))
             | (server_tag::NO_DATA, Some(PendingReply::Describe(_))) => true,
-            // ParseComplete, BindComplete and CloseComplete must answer the oldest request.
-            (b'1' | b'2' | b'3', _) => return Err("an unexpected reply"),
-            // The answer to a function call is a row of one value.
+            // These three are valid only as the answer to a request of their own kind.
+            (
+                server_tag::PARSE_COMPLETE | server_tag::BIND_COMPLETE | server_tag::CLOSE_COMPLETE,
+                _,
+            ) => return Err("an unexpected reply"),
+            // The answer to a function call counts as one row. The call is pending until
+            // ReadyForQuery.
             (server_tag::FUNCTION_CALL_RESPONSE, Some(PendingReply::Query(run))) => {
                 run.rows += 1;
                 usage.rows_seen += u64::from(usage.is_counting);

@@ -52,7 +52,12 @@ impl ImplicitTransaction {
 }
 
 impl<G: Gate> Session<G> {
-    /// Handles the ReadyForQuery after the edge's own BEGIN, COMMIT or ROLLBACK.
+    /// Advances a query that the edge has wrapped in a transaction of its own, in order to roll it
+    /// back if it exceeds a limit. The sequence is BEGIN, the client's query, and COMMIT or
+    /// ROLLBACK.
+    ///
+    /// This handles the ReadyForQuery after each of the edge's three commands. `whole` is that
+    /// message, and its `body` is the transaction status. The client sees only the last one.
     pub(crate) fn on_implicit_tx_ready_for_query(
         &mut self,
         whole: &[u8],
@@ -70,6 +75,8 @@ impl<G: Gate> Session<G> {
                 let Session { enforcer, protocol, freshness, .. } = self;
                 let decision = std::sync::Arc::clone(&run.decision);
                 freshness.note_statement_sent(cx.now, &protocol.replies);
+                // Changed rows are counted by reading the server's counters before and after the
+                // query.
                 row_counts::send_initial_row_count_probe(
                     &decision,
                     protocol,
@@ -99,7 +106,8 @@ impl<G: Gate> Session<G> {
                 self.protocol.replies.pending.push_back(PendingReply::Wrap(run));
                 return;
             }
-            // COMMIT has succeeded, so the client gets the completion that was withheld.
+            // COMMIT has succeeded, so the client gets the query's CommandComplete, which was held
+            // back until now.
             (ImplicitTransaction::Commit(withheld_completion), tx_status::IDLE)
                 if run.sqlstate.is_none() =>
             {
@@ -169,8 +177,11 @@ impl ReplyTracker {
         FrameAction::Pass
     }
 
-    /// Sends COMMIT or ROLLBACK once the wrapped statement has been answered. `body` is that of the
-    /// statement's ReadyForQuery. Returns `Drop` if the client must not see that message.
+    /// Ends the transaction in which the edge has wrapped a client's query, once that query has
+    /// been answered. `body` is the transaction status from the query's ReadyForQuery.
+    ///
+    /// Returns `Drop` after sending COMMIT or ROLLBACK, because the client must get only the
+    /// ReadyForQuery that follows that. Returns `Pass` if the query was not wrapped.
     pub(crate) fn end_implicit_tx(
         &mut self,
         body: &[u8],
@@ -197,12 +208,14 @@ impl ReplyTracker {
             write::query_frame(b"COMMIT", cx.out.control_buffer());
             set_implicit_tx(usage, ImplicitTransaction::Commit(withheld_completion));
         } else {
+            // Rolled-back writes to masked columns count as guesses at their values.
             guesses.on_rollback();
             write::query_frame(b"ROLLBACK", cx.out.control_buffer());
             let attempt = 1;
             set_implicit_tx(usage, ImplicitTransaction::Rollback(attempt));
         }
 
+        // The query stays pending until the edge's own command has been answered.
         self.pending.push_back(PendingReply::Wrap(run));
         FrameAction::Drop
     }

@@ -14,8 +14,11 @@ const FIELD_BYTES_MAX: usize = 2_048;
 const READ_DURING_COPY_MESSAGE: &[u8] =
     b"the agent read other data after policy allowed this COPY; nothing was changed, so run it again\0";
 
-/// Returns the shortened fields of an error, or `None` if it needs no shortening. An error can
-/// quote any value, such as a whole table in one string.
+/// Keeps an error message from bypassing a limit on a statement's output. An error can quote any
+/// value, even a whole table in one string, so its long fields are cut off.
+///
+/// `body` is that of the ErrorResponse, and `meter` has the statement's limits, if there are any.
+/// Returns the new body, or `None` if the error can stay as it is.
 pub(crate) fn truncate_error_fields(
     meter: Option<&StatementMeter<MeteredReply>>,
     body: &[u8],
@@ -35,7 +38,8 @@ pub(crate) fn truncate_error_fields(
         let Some(value) = frame::take_cstr(&mut unread) else { break };
         shortened.push(code);
         if value.len() > FIELD_BYTES_MAX {
-            // In every encoding, a byte below `0` is a character of its own.
+            // The cut must not split a multibyte character. In every client encoding, a byte below
+            // ASCII `0` is a whole character, so cut after the last such byte.
             let last_boundary = value.iter().take(FIELD_BYTES_MAX).rposition(|byte| *byte < b'0');
             let kept_len = last_boundary.map_or(0, |boundary| boundary + 1);
             shortened.extend(value.iter().take(kept_len));

@@ -69,9 +69,12 @@ impl<G: Gate> Session<G> {
         self.enforcer.usage.is_cancelling = false;
     }
 
-    /// Counts the message at the start of `input` against the statement's limits. Unless it is
-    /// dropped, also adds it to the index of disclosed values. Returns `None` if more of the
-    /// message must arrive first.
+    /// Accounts for the server message at the start of `input` before the client gets it. Counts it
+    /// against the statement's row and byte limits (the "meter"), and records the sensitive values
+    /// in it for the audit log (the "disclosure index").
+    ///
+    /// Returns whether to pass the message on or drop it, or `None` if more of it must arrive
+    /// first.
     #[inline]
     pub(crate) fn meter_and_index_frame(
         &mut self,
@@ -109,7 +112,11 @@ impl<G: Gate> Session<G> {
 }
 
 impl ReplyTracker {
-    /// Meters the server frame at the start of `input`. Fails with the limit that it exceeds.
+    /// Counts the server message at the start of `input` against the row and byte limits of the
+    /// running statement, if it has any.
+    ///
+    /// Returns `Err` with the limit if this is the message that exceeds it, `Ok(Drop)` for the rest
+    /// of such a statement's result, and `Ok(Pass)` otherwise.
     #[inline]
     fn meter_frame(
         &self,
@@ -120,7 +127,8 @@ impl ReplyTracker {
     ) -> Result<FrameAction, CutoffReason> {
         let Some(meter) = &mut usage.meter else { return Ok(FrameAction::Pass) };
 
-        // A notice can carry data, so it counts as a row. The replies to a probe do not count.
+        // A notice can carry data, so it counts as a row. The answer to a probe, which is one of
+        // the edge's own queries, never reaches the client and does not count.
         let is_notice = header.tag == server_tag::NOTICE;
         let is_row = matches!(header.tag, server_tag::DATA_ROW | server_tag::COPY_DATA);
         let is_data = (is_row || is_notice) && freshness.probe.is_none();
@@ -135,7 +143,8 @@ impl ReplyTracker {
                     | server_tag::COPY_OUT_RESPONSE
                     | server_tag::COPY_DONE
             );
-            // A Describe before the statement still needs its reply.
+            // Metadata is dropped only if it belongs to the statement itself. If a Describe is
+            // still ahead of the statement in the queue, the client needs that reply.
             let has_begun =
                 self.pending.front().and_then(PendingReply::running_statement).is_some();
             if is_data || (has_begun && is_result_metadata) {
@@ -144,13 +153,14 @@ impl ReplyTracker {
             return Ok(FrameAction::Pass);
         }
 
-        // Rows are streamed. A notice is seen repeatedly until it is complete, and must be counted
-        // only once.
+        // A row is seen here once, when its header arrives. A notice is seen on every call until it
+        // is complete, so it is counted only then.
         let can_count = !is_notice || input.len() >= header.total_len;
         if !is_data || !can_count {
             return Ok(FrameAction::Pass);
         }
 
+        // The caller adds real rows to the session's total, but not notices.
         if is_notice {
             usage.rows_seen += u64::from(usage.is_counting);
         }
@@ -160,8 +170,11 @@ impl ReplyTracker {
         }
     }
 
-    /// Meters CommandComplete or an equivalent message. `Drop` means that it is discarded or
-    /// deferred.
+    /// Applies the limit on changed rows when a statement completes. `whole` is its CommandComplete
+    /// or an equivalent message, and `usage.meter` has the counters of a statement with limits.
+    ///
+    /// Returns `Pass` if the client gets the message now. Returns `Drop` if a limit was exceeded,
+    /// or if the message has been stored until the edge's own COMMIT.
     pub(crate) fn meter_command_complete(
         &mut self,
         whole: &[u8],
@@ -174,7 +187,8 @@ impl ReplyTracker {
         let Some(meter) = &mut usage.meter else { return FrameAction::Pass };
         meter.engine.completed_count = meter.engine.completed_count.saturating_add(1);
 
-        // Count the rows that the statement has changed, and fail it if they exceed a limit.
+        // Count the changed rows. If they exceed a limit, `fail_over_limit` sets the stage to
+        // `Cut`.
         if meter.stage == MeterStage::Counting
             && let Some(run) = self.pending.front().and_then(PendingReply::running_statement)
             && let Some(excess) = count_changed_rows(meter, &run.decision, whole, gate, cx)
@@ -182,7 +196,7 @@ impl ReplyTracker {
             self.fail_over_limit(&excess, guesses, changes, usage);
         }
 
-        // A statement that is still within its limits completes normally.
+        // The stage is still `Counting` if no limit was exceeded.
         let statement_count = match self.pending.front() {
             Some(PendingReply::Query(run)) => run.decision.facts.statements,
             _ => 0,
@@ -190,15 +204,17 @@ impl ReplyTracker {
         let Some(meter) = &mut usage.meter else { return FrameAction::Pass };
         if meter.stage == MeterStage::Counting {
             let is_last_statement = meter.engine.completed_count >= statement_count;
-            // Report completion only after the transaction has committed, as the server does.
+            // If the edge has wrapped the query in a transaction, its last completion is held back
+            // until the commit succeeds, as the server does for an implicit transaction.
             if is_last_statement && meter.engine.implicit_tx.withhold_command_complete(whole) {
                 return FrameAction::Drop;
             }
             return FrameAction::Pass;
         }
 
-        // A limit was exceeded. An Execute has now completed, so the server must be made to fail
-        // its transaction. For a Query, `meter_ready_for_query` does that.
+        // A limit was exceeded, but the server considers the statement successful. It must be made
+        // to fail the transaction, so that the changes are undone. For an Execute that happens now,
+        // and for a Query in `meter_ready_for_query`.
         if matches!(self.pending.front(), Some(PendingReply::Execute(_))) {
             self.fail_tx_after_over_limit_execute(usage, cx);
         }
@@ -251,7 +267,9 @@ impl ReplyTracker {
         cx.out.effects.push(Effect::CancelUpstream);
     }
 
-    /// Marks the statement as failed, with the edge's error replacing its result.
+    /// Records that the running statement has exceeded the limit `excess`. The rest of its output
+    /// will be dropped, and the client will get the edge's error. The caller must make the server
+    /// fail it.
     fn fail_over_limit(
         &mut self,
         excess: &CutoffReason,
@@ -261,8 +279,9 @@ impl ReplyTracker {
     ) {
         changes.note_rollback();
 
-        // The rolled-back changes count as guesses at masked values. If a limit on changed rows is
-        // the cause, the client learns nothing about individual rows, so they count as one.
+        // A write to a masked column that is rolled back can test a guess at each row's value, so
+        // it is charged to the user's budget. If a limit on changed rows is the cause, the client
+        // learns nothing about individual rows, and the write counts as a single guess.
         match excess {
             CutoffReason::Affected { .. }
             | CutoffReason::ChangedOfDelegation
@@ -276,7 +295,7 @@ impl ReplyTracker {
             meter.stage = MeterStage::Cut;
         }
 
-        // The metered statement is the first one in the queue. Other messages may precede it.
+        // Attach the error to the first statement in the queue. Its Parse or Bind may precede it.
         let metered = self.pending.iter_mut().find(|pending| pending.running_statement().is_some());
         if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = metered {
             run.refusal = Some(Box::new(excess.message(&run.decision)));
@@ -306,8 +325,11 @@ impl ReplyTracker {
         }
     }
 
-    /// Handles ReadyForQuery for a metered query. `Drop` means that the edge has more to send
-    /// before the client sees it.
+    /// Finishes a simple query whose rows were counted against limits, when its ReadyForQuery
+    /// arrives. `body` is the transaction status in that message.
+    ///
+    /// Returns `Drop` if the edge has sent the server another command, so that the client must wait
+    /// for a later ReadyForQuery. Otherwise returns `Pass`.
     pub(crate) fn meter_ready_for_query(
         &mut self,
         body: &[u8],
@@ -321,8 +343,9 @@ impl ReplyTracker {
         };
         let has_server_error = run.sqlstate.is_some();
 
-        // E11: if the measurement is still open, the server ran fewer statements than the analysis
-        // found, so the second reading of the row counts was never sent.
+        // Changed rows are counted after the last statement of the query. If that has not happened,
+        // the server ran fewer statements than the edge expected. Uncounted changes must not
+        // commit, so treat this like an exceeded limit (E11).
         let is_measurement_open = meter.engine.measurement.is_some();
         if !has_server_error && meter.stage == MeterStage::Counting && is_measurement_open {
             meter.stage = MeterStage::Cut;
@@ -333,10 +356,10 @@ impl ReplyTracker {
             )));
         }
 
-        // The edge has cut off a statement that the server completed. The server is sent a failing
-        // statement, so that its transaction fails too.
+        // `Cut` means that a limit was exceeded. If the server has nevertheless completed the
+        // query, send it a statement that fails, so that the transaction is rolled back.
         if meter.stage == MeterStage::Cut && !has_server_error {
-            // The record must not claim a rollback if no transaction is left to roll back.
+            // Outside a transaction that comes too late, so the error must not claim a rollback.
             let has_committed = body == [tx_status::IDLE] && run.decision.facts.changes_rows();
             if has_committed && let Some(refusal) = run.refusal.as_mut() {
                 refusal.code = sqlstate::OUTCOME_UNKNOWN;
@@ -349,6 +372,7 @@ impl ReplyTracker {
             return FrameAction::Drop;
         }
 
+        // If the edge has wrapped the query in its own transaction, commit that or roll it back.
         self.end_implicit_tx(body, guesses, usage, cx)
     }
 
@@ -421,8 +445,8 @@ pub(crate) fn why_limits_unenforceable(
     None
 }
 
-/// Counts the changed rows that the message `completion` reports. Returns the limit that they
-/// exceed, if any.
+/// Adds the changed rows that a statement's `completion` message reports to its `meter`, which
+/// tracks its limits. Returns the reason to roll the statement back, or `None` if it may stand.
 #[inline]
 fn count_changed_rows(
     meter: &mut StatementMeter<MeteredReply>,
@@ -442,10 +466,12 @@ fn count_changed_rows(
         0
     };
     let rows_reported = rows_affected(tag);
+    // This gives `None` if the statement is within its limits.
     let mut excess =
         meter.on_rows_changed(facts, rows_reported, rows_stored, gate.budgets(), cx.now)?;
 
-    // The gate remembers the rollback, so that it can hold a retry for approval.
+    // An approval might allow this many rows. The gate remembers the count, so that a retry of the
+    // same SQL is judged by it, and says whether that retry would be held for approval.
     if matches!(excess, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_)) {
         let is_held = gate.note_rolled_back(&decision.text, meter.measurement(), cx.now);
         if let CutoffReason::Affected { holds_retry, .. } = &mut excess {

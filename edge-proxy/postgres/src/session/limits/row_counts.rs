@@ -97,8 +97,11 @@ fn send_final_row_count_probe(
     write::empty_frame(end, cx.out.control_buffer());
 }
 
-/// Withholds the last completion of a measured query until its changed rows have been counted.
-/// Returns true if it did.
+/// Holds back the message `whole`, which reports a statement's success, if the rows that the
+/// statement has changed must be counted first. It may still be rolled back for changing too many.
+///
+/// Returns true if the message was stored, to be handled once the count arrives. Returns false if
+/// the caller must handle it now.
 pub(crate) fn defer_command_complete(
     protocol: &mut ProtocolState,
     whole: &[u8],
@@ -107,13 +110,15 @@ pub(crate) fn defer_command_complete(
     cx: &mut StepContext<'_>,
 ) -> bool {
     let Some(meter) = &mut usage.meter else { return false };
+    // A statement that has already exceeded a limit fails anyway.
     if meter.stage != MeterStage::Counting {
         return false;
     }
     let Some(measurement) = &mut meter.engine.measurement else { return false };
 
     match protocol.replies.pending.front() {
-        // The rows of a Query are counted later, when its ReadyForQuery arrives.
+        // A Query can have several statements. Only its last completion is held back, and the count
+        // is requested when its ReadyForQuery arrives.
         Some(PendingReply::Query(run)) => {
             let is_last_statement =
                 meter.engine.completed_count + 1 >= run.decision.facts.statements;
@@ -122,8 +127,8 @@ pub(crate) fn defer_command_complete(
             }
             measurement.completion = Some(whole.to_vec());
         }
-        // The rows of an Execute are counted at once. Even if the server has only suspended the
-        // portal, it has made all of the statement's changes.
+        // For an Execute, request the count now. Even if the server has only suspended the portal,
+        // it has made all of the statement's changes.
         Some(PendingReply::Execute(_)) => {
             measurement.completion = Some(whole.to_vec());
             send_final_row_count_probe(protocol, client_tag::FLUSH, freshness, usage, cx);
@@ -149,9 +154,12 @@ pub(crate) fn defer_ready_for_query(
     defers
 }
 
-/// Handles a reading of the server's counts of changed rows. There is one before the statement and
-/// one after it. After the second, returns the withheld completion message for the caller to
-/// handle.
+/// Handles `row`, a reading of the server's counters of changed rows. The edge takes one reading
+/// before a write and one after it, and holds back the write's completion message in between.
+///
+/// The first reading is only stored, and the result is `None`. After the second, this records in
+/// the statement's meter whether its changes are permitted, and returns the completion message. The
+/// caller's handling of that message enforces the result.
 #[must_use]
 pub(crate) fn on_row_counts(
     gate: &impl Gate,
@@ -178,13 +186,14 @@ pub(crate) fn on_row_counts(
         _ => None,
     };
 
-    // Compare the changes with the approved row limit, if there is one, and with policy.
+    // `meter.check` is set if the statement was approved for a limited number of rows.
     let body = frame::body(&completion);
     if let Some(check) = &mut meter.check {
         let command_tag = body.strip_suffix(b"\0").unwrap_or(body);
         let reported = rows_affected(command_tag);
         enforcer.admission.approved.complete_row_limit_check(check, changed.as_ref(), reported);
     }
+    // Policy reviews the changes too, because they may differ from what was predicted.
     if let Some(run) = replies.pending.front().and_then(PendingReply::running_statement) {
         let review = gate.review_write(&run.decision, changed.as_ref(), now);
         meter.on_measured(&run.decision, changed, review);
@@ -193,9 +202,11 @@ pub(crate) fn on_row_counts(
     Some(completion)
 }
 
-/// Handles a notice or an error during a reading of row counts. Returns true for an error, such as
-/// that of a deferred constraint or a cancel request, which the caller must handle as the
-/// statement's own.
+/// Handles a notice or an error in the answer to the edge's own query for counting changed rows.
+/// That query is sent once before a client's write and once after it (the two "readings").
+///
+/// Returns false for a notice. Returns true for an error, such as that of a deferred constraint or
+/// a cancel request, which the caller must handle as if the client's statement had raised it.
 #[must_use]
 pub(crate) fn on_row_count_notice_or_error(
     gate: &impl Gate,
@@ -230,7 +241,8 @@ pub(crate) fn on_row_count_notice_or_error(
 
     let is_query_next = matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_)));
     if is_first_reading && is_query_next {
-        // The server skips the Query, and everything else until Sync.
+        // After an error the server skips everything until Sync, including the client's Query. A
+        // client that has sent a simple query sends no Sync, so the edge must.
         write::empty_frame(client_tag::SYNC, cx.out.control_buffer());
     }
 

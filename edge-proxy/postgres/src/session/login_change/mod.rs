@@ -121,8 +121,11 @@ pub fn set_initial_login<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
     }));
 }
 
-/// Tracks a statement that a session with a limited login is forwarding, and warns the client if
-/// the login makes the statement's result incomplete.
+/// Tracks a statement that is being sent by a session on a "limited" database role: the read-only
+/// role or the writer role, as opposed to the fully privileged main login.
+///
+/// Warns the client if that role makes the result incomplete, and records what is needed to move
+/// the session to the main login later.
 pub(super) fn note_statement_forwarded(
     login_state: &mut LoginState,
     decision: &Arc<PostgresDecision>,
@@ -149,11 +152,13 @@ pub(super) fn note_statement_forwarded(
         return;
     }
 
+    // `transfer_count` limits the moves that are made for one statement, so it starts again.
     login.transfer_count = 0;
     login.has_run_statement = true;
 
-    // Remember the settings that a move must restore. One name beyond the limit is kept, so that
-    // the move can detect that there are too many.
+    // The main login has another connection, so a move must copy the settings that the client has
+    // changed. One name beyond the limit is kept, so that the move can detect that there are too
+    // many.
     if is_on_limited_login {
         let room = (SETTINGS_MAX + 1).saturating_sub(login.settings.len());
         let transferred =

@@ -67,9 +67,12 @@ fn exceeds_writer_rights(decision: &PostgresDecision) -> bool {
         && (decision.facts.has_permanent_ddl() || !mentions_temp_schema(decision))
 }
 
-/// Decides whether a writer session's statement runs under the writer role or on the main login.
-/// Starts a move to the other login or refuses the statement, if necessary. Returns `None` if the
-/// statement can continue on the current connection.
+/// Puts a statement on the right database role. A writer session normally uses the writer role,
+/// which can only read and change rows. For statements that need more, it temporarily moves to a
+/// second connection under the privileged "main login". Other sessions never move.
+///
+/// Returns `None` if the statement can continue on the current connection. Otherwise returns
+/// `Wait`, while replies are pending or a move is under way, or `Refused`.
 #[inline]
 pub(crate) fn route_statement_to_login<G: Gate>(
     session: &mut Session<G>,
@@ -77,17 +80,19 @@ pub(crate) fn route_statement_to_login<G: Gate>(
     stage: RouteStage,
     cx: &mut StepContext<'_>,
 ) -> Option<LimitCheck> {
-    let Session { gate, enforcer, protocol, freshness, lease, changes, login: state, .. } = session;
-    let login = writer_session(state)?;
+    let Session { gate, enforcer, protocol, freshness, lease, changes, login: login_state, .. } =
+        session;
+    let login = writer_session(login_state)?;
     let replies = &mut protocol.replies;
 
     let is_admission_pending = enforcer.admission.is_pending();
-    // A held statement moves when its grant is used.
+    // A statement that is waiting for its approval moves only once it has been approved.
     if is_admission_pending && matches!(decision.policy.verdict, Verdict::Hold(_)) {
         return None;
     }
 
-    // A statement leaves the writer role only at its start, before its admission has begun.
+    // On the main login, check whether the session must return. On the writer role, a move is
+    // possible only at the start of a statement, before it has a portal or an audit record.
     let route = if login.main_login.is_some() {
         route_from_main_login(login, decision, stage, replies, cx)
     } else if !is_admission_pending && stage == RouteStage::Start {
@@ -99,7 +104,7 @@ pub(crate) fn route_statement_to_login<G: Gate>(
     let refusal = match route {
         Route::Stay => return None,
         Route::Wait => return Some(LimitCheck::Wait),
-        Route::Move => match start_login_change(state, protocol, freshness, lease, cx) {
+        Route::Move => match start_login_change(login_state, protocol, freshness, lease, cx) {
             Ok(()) => return Some(LimitCheck::Wait),
             Err(refusal) => refusal,
         },
@@ -107,7 +112,7 @@ pub(crate) fn route_statement_to_login<G: Gate>(
     };
 
     // The refusal ends this statement, so the next one starts with a new count of moves.
-    if let Some(login) = &mut state.limited {
+    if let Some(login) = &mut login_state.limited {
         login.transfer_count = 0;
     }
     Some(LimitCheck::Refused(gate.refuse(sqlstate::REFUSED, &refusal.reason, refusal.next_step)))
@@ -136,7 +141,11 @@ impl RouteRefusal {
     }
 }
 
-/// Routes a statement while the session uses the writer role.
+/// Chooses where a statement runs while the session uses the writer role, which can only read and
+/// change rows. The alternative is a second connection under the privileged "main login".
+///
+/// Returns `Stay`, `Move` or `Refuse`, or `Wait` if earlier replies must arrive first, because they
+/// determine whether a transaction is open.
 fn route_from_writer_role(
     login: &LimitedSession,
     decision: &PostgresDecision,
@@ -148,10 +157,11 @@ fn route_from_writer_role(
     let facts = &decision.facts;
     match &decision.policy.verdict {
         Verdict::Deny(_) => Route::Stay,
-        // A held statement does not move until it has been approved.
+        // A statement that needs an approval ("held") does not move until it has one.
         Verdict::Hold(_) if !exceeds_writer_rights(decision) => Route::Stay,
         Verdict::Hold(_) => {
-            // Admission needs the state of the transaction, for `refuse_if_approval_cannot_help`.
+            // This one will have to move later, which is impossible inside a transaction. Wait
+            // until the transaction status is known, so that a useless approval is not requested.
             if replies.check_all_answered_or_flush(cx) { Route::Stay } else { Route::Wait }
         }
         // Without an approval, only maintenance and calls that stop a session use the main login.
@@ -161,6 +171,8 @@ fn route_from_writer_role(
                 return Route::Wait;
             }
 
+            // The session's settings move with it, and must not influence rows that the main login
+            // stores.
             let is_writing_maintenance = is_maintenance(facts) && !facts.writes.is_empty();
             if is_writing_maintenance && settings.most_significant_change() == SettingChange::Any {
                 let reason = "this session has changed settings that could affect the rows which the statement stores for everybody";
@@ -177,8 +189,11 @@ fn route_from_writer_role(
     }
 }
 
-/// Returns an error for a held statement that needs the main login, if no approval could make it
-/// run there.
+/// Checks, before an approval is requested, that the statement could run once it is approved.
+///
+/// If it needs more privileges than the session's writer role has, it must run on a second
+/// connection under the "main login". Returns the error for the client if that is impossible, and
+/// `None` otherwise.
 pub(crate) fn refuse_if_approval_cannot_help(
     login_state: &LoginState,
     decision: &PostgresDecision,
@@ -209,8 +224,12 @@ pub(crate) fn refuse_if_approval_cannot_help(
     Some(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint).with_decision(decision, None))
 }
 
-/// Routes a statement while the session uses the main login. Most statements must return to the
-/// writer role.
+/// Chooses where a statement runs while the session is temporarily on the privileged "main login".
+/// Only the work that needs those privileges may stay there. Everything else must `Move` back to
+/// the connection of the less privileged writer role.
+///
+/// A "held" statement is one that needs an approval, and an "allowed" one needs none. `stage` says
+/// whether the statement is only being prepared, is starting, or already has a portal.
 fn route_from_main_login(
     login: &LimitedSession,
     decision: &PostgresDecision,
@@ -223,8 +242,9 @@ fn route_from_main_login(
     let is_held = matches!(verdict, Verdict::Hold(_));
     let is_allowed = *verdict == Verdict::Allow;
 
-    // An approved query string can leave its own transaction open, and the client may end it here.
-    // Outside a transaction, policy alone permits a few statements on the main login.
+    // Two kinds of allowed statement stay. One ends a transaction that an approved query string has
+    // left open here. The other is one of the few that may use the main login without an approval,
+    // such as maintenance, outside a transaction.
     let is_in_transaction = replies.transaction != TransactionStatus::Idle;
     let ends_transaction = is_in_transaction
         && facts.kinds.iter().eq([&StatementKind::Transaction])
@@ -235,7 +255,8 @@ fn route_from_main_login(
         return Route::Stay;
     }
 
-    // A portal cannot move to another connection.
+    // A held statement stays if it needs these privileges, or if it has a portal, which cannot
+    // move.
     let has_portal = stage == RouteStage::Execute;
     if is_held && (has_portal || needs_main_login(facts)) {
         return Route::Stay;
@@ -249,13 +270,13 @@ fn route_from_main_login(
         return Route::Move;
     }
 
-    // The session cannot move. An allowed statement has no approval, so it may be prepared here,
-    // but not run.
+    // The session cannot move. An allowed statement must not run with privileges that nobody has
+    // approved for it, although preparing it is harmless.
     if is_allowed && stage != RouteStage::Parse {
         return Route::Refuse(RouteRefusal::new(NOT_APPROVED_MESSAGE, OUTSIDE_TRANSACTION_HINT));
     }
 
-    // A held statement runs only after its own approval.
+    // What remains is only prepared, is denied, or runs only after its own approval.
     Route::Stay
 }
 
@@ -293,16 +314,21 @@ pub(crate) fn needs_approval_before_bind(
             .is_some_and(|login| login.main_login.is_some() || exceeds_writer_rights(decision))
 }
 
-/// Moves the session to the main login if an approved statement belongs there, and then runs its
-/// final check. Returns `None` while either is pending. The error is the reason for a refusal.
+/// Takes a statement that has just been approved through its last two steps. If the session's
+/// writer role lacks the privileges for it, the session first moves to a connection under the "main
+/// login". Then the statement's objects are locked and their definitions read again.
+///
+/// `held` has the decision that was approved, and `decision` is the current one. Returns `None` if
+/// this must be called again after the next event, `Some(Ok(()))` if both steps are done, and
+/// `Some(Err(reason))` if the statement must be refused.
 pub(crate) fn route_and_recheck_approved<G: Gate>(
     session: &mut Session<G>,
     held: &mut HeldStatement<PostgresDecision>,
     decision: &PostgresDecision,
-    protocol: ProtocolKind,
+    sent_as: ProtocolKind,
     cx: &mut StepContext<'_>,
 ) -> Option<Result<(), String>> {
-    // The session can move only before the final check has begun.
+    // The locks belong to one connection, so the session can move only before they are taken.
     let has_check_begun = held.recheck != RecheckState::Open;
     let is_on_writer_role =
         writer_session(&session.login).is_some_and(|login| login.main_login.is_none());
@@ -312,18 +338,20 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
         }
 
         if exceeds_writer_rights(decision) {
-            let Session { gate, login, protocol: wire, freshness, lease, .. } = session;
-            if !can_move_approved_statement(login, decision, protocol, gate, &wire.replies) {
+            let Session { gate, login, protocol, freshness, lease, .. } = session;
+            if !can_move_approved_statement(login, decision, sent_as, gate, &protocol.replies) {
                 return Some(Err(IN_TRANSACTION_MESSAGE.to_owned()));
             }
-            return match start_login_change(login, wire, freshness, lease, cx) {
+            // The move has only begun, so the statement waits.
+            return match start_login_change(login, protocol, freshness, lease, cx) {
                 Ok(()) => None,
                 Err(refused) => Some(Err(refused.reason)),
             };
         }
     }
 
-    // C4: the names were resolved on another connection when the statement was approved.
+    // The statement was approved under the writer role, and its names can resolve differently under
+    // the main login. It may run there only with the same SQL and the same policy rules (C4).
     let has_same_meaning = held.decision().sql_to_send() == decision.sql_to_send()
         && held.decision().policy.rules == decision.policy.rules;
     let is_on_main_login =
@@ -332,7 +360,7 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
         return Some(Err(MEANING_DIFFERS_MESSAGE.to_owned()));
     }
 
-    session.advance_approval_recheck(&mut held.recheck, decision, protocol, cx)
+    session.advance_approval_recheck(&mut held.recheck, decision, sent_as, cx)
 }
 
 /// Returns true if an approved statement can move to another connection. A portal, which exists at

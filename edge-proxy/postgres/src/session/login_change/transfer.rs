@@ -132,8 +132,12 @@ fn request_other_login_connection(
     });
 }
 
-/// Continues a move to another login. A move reads the session's settings, changes the connection,
-/// and restores the settings there. `rows` answer the statements that were sent last.
+/// Continues a session's move between its two connections: that of the writer role, and that of the
+/// privileged "main login". A move has three steps: `Reading` the session's settings, `Connecting`,
+/// and `Restoring` the settings on the new connection.
+///
+/// Called when the edge's own queries of a step have been answered with `rows`. An error ends the
+/// session.
 pub(crate) fn advance_transfer_with_rows(
     state: &mut LoginState,
     rows: &[Vec<u8>],
@@ -144,12 +148,14 @@ pub(crate) fn advance_transfer_with_rows(
     let Some(login) = state.limited.as_deref_mut() else { return Ok(()) };
     let Some(transfer) = &mut login.transfer else { return Ok(()) };
 
+    // `Connecting` follows `Reading`. After `Restoring`, the move is over and its step is unused.
     let finished_step = std::mem::replace(&mut transfer.step, TransferStep::Connecting);
     match finished_step {
         // The session is returning to the writer role, whose connection has kept its settings.
         TransferStep::Reading if login.main_login.is_some() => {
             request_other_login_connection(login, Vec::new(), cx);
         }
+        // Give up the move. The statement that caused it is refused with this reason.
         TransferStep::Reading if login.settings.len() > SETTINGS_MAX => {
             login.failure =
                 Some("the session has too many settings to move to another login".to_owned());
@@ -175,9 +181,12 @@ pub(crate) fn advance_transfer_with_rows(
     Ok(())
 }
 
-/// Reports the result of [`Effect::ConnectMainLogin`]: the new connection's names, or the reason
-/// that there is none. After a failure the session must still have its old connection. Call
-/// [`Session::on_client_bytes`] afterwards.
+/// Continues a session's move from the writer role to the privileged "main login", which has a
+/// connection of its own. Call [`Session::on_client_bytes`] afterwards.
+///
+/// `connected` is the result of [`Effect::ConnectMainLogin`]: the role and search path of the new
+/// connection, or the reason that there is none. After a failure, the session must still have its
+/// old connection.
 pub fn on_main_login_connect_result<G: Gate>(
     session: &mut Session<G>,
     connected: Result<&SessionNames, String>,
@@ -188,12 +197,14 @@ pub fn on_main_login_connect_result<G: Gate>(
 
     match connected {
         Ok(names) => {
-            // Set aside the state of the writer role's connection until the session returns to it.
+            // Keep what the edge knows about the writer role's connection (its "lease" and its
+            // names), because the session returns to it later.
             let main_lease = ConnectionLease::unshared(BackendStatements::default());
             let writer_lease = std::mem::replace(&mut transfer.lease, main_lease);
             let writer_names = Arc::clone(session.gate.names());
             login.main_login = Some(MainLoginVisit { lease: writer_lease, names: writer_names });
 
+            // From now on, statements are recorded and decided under the new role.
             session.enforcer.recorder.set_role(Some(&names.role));
             session.gate.set_names(names.clone());
         }
@@ -201,6 +212,7 @@ pub fn on_main_login_connect_result<G: Gate>(
         Err(reason) => login.failure = Some(reason),
     }
 
+    // In both cases, go on to the last step of the move, which restores the session's settings.
     restore_session_state(
         &mut session.login,
         &mut session.protocol.replies,

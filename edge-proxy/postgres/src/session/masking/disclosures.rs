@@ -69,8 +69,11 @@ impl ReplyTracker {
 }
 
 impl MaskingState {
-    /// Passes the message at the start of `input` to the collector, which indexes the values that
-    /// the client sees. The message must not have been dropped. Only a row may be incomplete.
+    /// Records what the server message at the start of `input` reveals to the client. The audit log
+    /// keeps an index of the sensitive values that each statement has disclosed, and a "collector"
+    /// gathers them from the statement's reply.
+    ///
+    /// The message must be one that the client will get. Only a row may be incomplete.
     #[inline(never)]
     pub(crate) fn collect_disclosures(
         &mut self,
@@ -81,6 +84,7 @@ impl MaskingState {
         cx: &mut StepContext<'_>,
     ) {
         let pending = &protocol.replies.pending;
+        // The body is `None` if the message is incomplete.
         let body = input.get(..header.total_len).map(frame::body);
 
         // The error of a deferred constraint can quote a row that an earlier statement wrote.
@@ -92,11 +96,13 @@ impl MaskingState {
         }
 
         let Some(run) = statement_answered_by(header.tag, &protocol.replies) else { return };
-        // The server's answer to a refused statement is the error that the edge provoked.
+        // The edge refuses a statement by making the server fail. That error is replaced with the
+        // edge's own, so it reveals nothing.
         if run.refusal.is_some() && header.tag == server_tag::ERROR {
             return;
         }
 
+        // The plan lists the columns to watch. There is no collector if there is nothing to record.
         let plan = || self.screening.disclosure_plan(&run.decision);
         let Some(collector) = enforcer.disclosure_collector(run.number, plan, cx.journal, cx.now)
         else {
@@ -106,8 +112,10 @@ impl MaskingState {
         self.pass_to_collector(header.tag, body, run.number, protocol, collector);
     }
 
-    /// Tells `collector` what one message in the result of statement `number` discloses. `body` is
-    /// `None` if the message is incomplete.
+    /// Tells `collector` what one server message in the result of statement `number` reveals. The
+    /// collector records which sensitive values the client has seen, or may have seen.
+    ///
+    /// `tag` is the message's type, and `body` is `None` if the message has not arrived completely.
     #[inline]
     fn pass_to_collector(
         &mut self,
@@ -119,6 +127,7 @@ impl MaskingState {
     ) {
         let reader = &mut self.on_demand.get_or_insert_default().disclosed_rows;
         match (tag, body) {
+            // A result begins, so work out which of its columns to watch.
             (server_tag::ROW_DESCRIPTION, Some(body)) => {
                 if let Some(plan) = collector.plan_of(number).cloned() {
                     reader.start_result(body, &plan, collector);
@@ -131,6 +140,7 @@ impl MaskingState {
                     return;
                 }
 
+                // A row that is too large to buffer, or malformed, counts as a possible disclosure.
                 let read_outcome = body.and_then(|row| reader.read_row(row, is_utf8, collector));
                 if read_outcome.is_none() {
                     collector.add_unreadable_rows(PossibleDisclosure::Limit);
@@ -141,6 +151,7 @@ impl MaskingState {
             (server_tag::FUNCTION_CALL_RESPONSE, _) => {
                 collector.add_unreadable_rows(PossibleDisclosure::Expression)
             }
+            // An error or a notice can quote a value, unless its SQLSTATE is known not to.
             (server_tag::ERROR | server_tag::NOTICE, body) => {
                 let sqlstate = body
                     .and_then(|fields| frame::error_field(fields, field_tag::SQLSTATE))

@@ -51,8 +51,9 @@ impl<G: Gate> Session<G> {
 }
 
 impl MaskingState {
-    /// Tells the client which columns a statement leaves unchanged because their new value is a
-    /// mask. `bind` has the statement's formats and values.
+    /// Sends the notices that explain how masking affects a statement. A mask is the placeholder
+    /// that the client sees instead of a sensitive value. `bind` has the formats and values of the
+    /// statement's Bind message, if it has one.
     #[inline]
     pub(crate) fn warn_mask_write_back(
         &mut self,
@@ -66,15 +67,17 @@ impl MaskingState {
         if decision.rewritten.is_none() && decision.mask_write_backs.is_empty() {
             return;
         }
+        // The statement reads masks, so warn if it stores them or computes a result from them.
         if decision.is_rewritten_for_masking() {
             warn_masks_stored(protocol, decision, enforcer, cx);
             self.warn_computed_on_masks(decision, protocol, &mut enforcer.usage, cx);
         }
 
+        // A client that saves a whole row may write back a mask that it was shown. The edge skips
+        // such an assignment, so that the real value survives, and names those columns here.
         if decision.mask_write_backs.is_empty() {
             return;
         }
-
         let unchanged_columns = columns_left_unchanged(decision, bind);
         if unchanged_columns.is_empty() {
             return;
@@ -128,7 +131,9 @@ impl MaskingState {
     }
 }
 
-/// Warns the client if masked values are written to a table or a dump.
+/// Sends a notice if a statement writes masks (placeholders for sensitive values) to a table or a
+/// dump, or selects the rows to change by them. The user might otherwise take the result for real
+/// data. The caller has checked that the statement reads masks.
 fn warn_masks_stored(
     protocol: &ProtocolState,
     decision: &PostgresDecision,
@@ -151,7 +156,7 @@ fn warn_masks_stored(
         return;
     };
 
-    // The notice lists the first few tagged columns that the statement reads.
+    // The notice lists the first few sensitive (tagged) columns that the statement only reads.
     let read_columns: Vec<String> = decision
         .touched_columns
         .iter()
@@ -159,7 +164,8 @@ fn warn_masks_stored(
         .take(NOTICE_COLUMNS_MAX)
         .map(|column| format!("{}.{}.{}", column.schema, column.relation, column.column))
         .collect();
-    // `excluded.column` counts as a read, but it is the client's own value.
+    // In an upsert, `excluded.column` looks like a read of a masked column, but it is the client's
+    // own value. If no other such column is read, there is nothing to warn about.
     if decision.facts.rows.upserts && read_columns.is_empty() {
         return;
     }

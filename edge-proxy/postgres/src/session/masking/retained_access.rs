@@ -178,8 +178,9 @@ impl ScreeningState {
         self.retained_data().into_iter().for_each(RetainedData::end_transaction);
     }
 
-    /// Tracks a forwarded statement that opens cursors or may store what it reads in a temporary
-    /// relation.
+    /// Remembers the sensitive data that a statement leaves in the session, in a cursor or possibly
+    /// in a temporary table. The user's access can be reduced later, and the edge must then keep
+    /// the session from reading that data.
     pub(crate) fn track_retained_data(
         &mut self,
         decision: &Arc<PostgresDecision>,
@@ -188,8 +189,7 @@ impl ScreeningState {
     ) {
         let facts = &decision.facts;
 
-        // Record the access under which each cursor is opened, so that it can be checked again
-        // after the configuration changes.
+        // For each cursor, record the columns that it reads and how they are masked now.
         for cursor in &facts.cursors {
             let CursorUse::Declare { name, hold } = cursor else { continue };
             let opened = OpenCursor {
@@ -199,6 +199,7 @@ impl ScreeningState {
                 with_hold: *hold,
                 is_materialized: false,
             };
+            // A DECLARE can fail, so any of several cursors may be the one that has this name.
             let cursors = &mut self.ensure_retained_data().cursors;
             let same_name_cursors = cursors.entry(name.as_bytes().into()).or_default();
             if same_name_cursors.len() < PREPARES_PER_NAME_MAX {
@@ -206,8 +207,8 @@ impl ScreeningState {
             }
         }
 
-        // While name resolution is stale, the session may have temporary relations that the edge
-        // does not know about.
+        // Any write that also reads tables might copy their values into a temporary table. If the
+        // edge's list of temporary tables is stale, assume that there are some.
         let may_have_temp_relations = freshness.stale.names || has_temporary_relations(gate);
         let may_store_reads = may_have_temp_relations
             && !facts.reads.is_empty()
@@ -223,8 +224,11 @@ impl ScreeningState {
         }
     }
 
-    /// Refuses a statement that runs a cursor which was opened with wider access, or whose
-    /// functions may no longer run.
+    /// Checks the open cursors that a statement would run. A cursor keeps the masks that applied
+    /// when it was opened, and policy may have become stricter since.
+    ///
+    /// Returns a refusal if a cursor would show more than the user may now see, or would call
+    /// functions that are no longer allowed. Otherwise returns `None`.
     pub(crate) fn refuse_outdated_cursor(
         &mut self,
         decision: &PostgresDecision,
@@ -243,6 +247,7 @@ impl ScreeningState {
 
         let cursor_names = self.retained_data()?.cursors_run_by(&decision.facts, may_commit);
         for name in cursor_names {
+            // A DECLARE can fail, so several cursors may be recorded under one name. All must pass.
             let cursors = self.retained_data().and_then(|retained| retained.cursors.get_mut(&name));
             let Some(cursors) = cursors else { continue };
 

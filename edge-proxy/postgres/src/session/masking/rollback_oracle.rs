@@ -40,25 +40,31 @@ impl UncommittedGuesses {
         self.pending_bits = all;
     }
 
-    /// Returns an error if the leak budget does not cover a change that could be a guess at a
-    /// masked value, or an EXPLAIN that could reveal the results of guesses.
+    /// Limits guessing at masked values. A user can write a guess to a masked column, learn from
+    /// the server's behavior whether it was right, and roll back. Each such guess costs one bit of
+    /// an hourly budget.
+    ///
+    /// Returns an error if the statement could make or reveal a guess that the budget does not
+    /// cover, and `None` if it may run.
     pub(crate) fn check_leak_budget(
         &self,
         decision: &PostgresDecision,
         gate: &impl Gate,
         cx: &StepContext<'_>,
     ) -> Option<DiagnosticMessage> {
-        // EXPLAIN ANALYZE counts the index entries that it visits, including those of rolled-back
-        // changes.
+        // EXPLAIN ANALYZE makes no guess, but can reveal the results of earlier ones: it counts the
+        // index entries that it visits, including those of rolled-back changes.
         let is_masked_explain = decision.is_rewritten_for_masking()
             && decision.facts.kinds.contains(&StatementKind::Explain);
         if decision.guesses_per_row == 0 && !is_masked_explain {
             return None;
         }
 
+        // If there is no budget, guesses are not limited.
         let budget = gate.budgets().bits_left(&decision.policy.limits, cx.now)?;
         let has_enough_bits = if is_masked_explain {
-            // A multi-row change makes many guesses at once, and may not have been rolled back yet.
+            // The open transaction's guesses (`pending_bits`) are not charged yet, so the budget
+            // must be large enough to cover them.
             budget.remaining > self.pending_bits.into()
         } else {
             // A change needs at least one bit, and an upsert needs one for each value it tests.
@@ -85,8 +91,12 @@ impl UncommittedGuesses {
         Some(message.with_decision(decision, None))
     }
 
-    /// Accounts for the bits of masked data that a completed client command may leak. `tag` is its
-    /// command tag, such as `UPDATE 3`.
+    /// Counts what a completed command may have revealed about masked values. `tag` is its command
+    /// tag, such as `UPDATE 3`.
+    ///
+    /// A user can write a guess to a masked column, learn from the server's behavior whether it was
+    /// right, and roll back. Each guess therefore costs one bit of an hourly budget. A commit
+    /// destroys the old value, so committed writes are normally free.
     pub(crate) fn on_command_complete(
         &mut self,
         tag: &[u8],
@@ -94,27 +104,30 @@ impl UncommittedGuesses {
         replies: &ReplyTracker,
         cx: &StepContext<'_>,
     ) {
-        // A rollback charges the transaction's guesses to the budget. A commit makes them free.
-        match command_tag_rolls_back(tag) {
-            Some(true) => return self.charge_pending_leaked_bits(gate, cx),
-            Some(false) => return self.discard_after_commit(),
+        // The command may settle the guesses that the transaction has made so far.
+        match fate_of_earlier_changes(tag) {
+            Some(ChangesFate::RolledBack) => return self.charge_pending_leaked_bits(gate, cx),
+            Some(ChangesFate::Committed) => return self.discard_after_commit(),
             None => {}
         }
 
+        // `last_bits` counts the guesses of the latest command only.
         self.last_bits = 0;
         let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = replies.pending.front()
         else {
             return;
         };
 
-        // Removing values from a masked UNIQUE column leaks even after a commit, so it is charged
-        // at once.
+        // Removing a value from a masked UNIQUE column reveals something even if it commits, so
+        // each such row is charged at once. If the tag has no reliable row count, a minimum is
+        // assumed.
         if run.decision.leaks_after_commit {
             let is_count_exact =
                 command_tag_counts_changed_rows(tag) && !run.decision.facts.uncounted_changes;
             let reported_rows = rows_affected(tag);
             let freed_rows =
                 if is_count_exact { reported_rows } else { reported_rows.max(ASSUMED_ROW_COUNT) };
+            // The guesses of an upsert were already charged before it was sent.
             let leaked_bits = freed_rows.saturating_sub(count_upsert_guesses(&run.decision));
             charge_leaked_bits(gate, leaked_bits, cx);
         }
@@ -195,14 +208,19 @@ impl UncommittedGuesses {
     }
 }
 
-/// Returns `Some(true)` if a command tag undoes earlier changes, `Some(false)` if it commits them,
-/// and otherwise `None`.
-fn command_tag_rolls_back(tag: &[u8]) -> Option<bool> {
+/// What a command does with the earlier changes of its transaction.
+enum ChangesFate {
+    Committed,
+    RolledBack,
+}
+
+/// Returns `None` if the command with this tag neither commits nor undoes earlier changes.
+fn fate_of_earlier_changes(tag: &[u8]) -> Option<ChangesFate> {
     match tag {
-        b"COMMIT" => Some(false),
+        b"COMMIT" => Some(ChangesFate::Committed),
         // Includes ROLLBACK TO. The edge cannot see whether a prepared transaction commits, so it
         // counts as rolled back.
-        b"ROLLBACK" | b"PREPARE TRANSACTION" => Some(true),
+        b"ROLLBACK" | b"PREPARE TRANSACTION" => Some(ChangesFate::RolledBack),
         _ => None,
     }
 }

@@ -33,8 +33,11 @@ pub fn write_grace_period<G: Gate>(session: &Session<G>, now: Timestamp) -> Opti
         .then_some(DurationMs(left))
 }
 
-/// Returns the reason why the session must end, if a statement in flight may no longer run as it was
-/// forwarded. The caller cancels the statement, and ends the session.
+/// Checks whether the statements that the server is still running have lost their access.
+///
+/// A statement is authorized before it is forwarded, but the configuration can change while it
+/// runs. If one would now be denied or masked more strictly, this returns the reason, and the
+/// caller cancels it and ends the session. `None` means that all of them may continue.
 pub fn lost_access_reason<G: Gate>(
     session: &mut Session<G>,
     cx: &mut StepContext<'_>,
@@ -63,19 +66,20 @@ pub fn lost_access_reason<G: Gate>(
         freshness.ddl_race.note_config_refreshed(&protocol.replies);
     }
 
-    // Only a change of access ends the session. New definitions and their classifications are a
-    // matter for `ddl_race`, which keeps the session.
+    // The earlier decisions stand unless the principal or the rules that apply to it have changed.
+    // Changed table definitions are handled by `ddl_race`, which keeps the session.
     if !gate.take_access_change() {
         return None;
     }
 
     let names = Arc::clone(gate.names());
     for decision in &running {
-        // Policy must still permit the statement. The same facts are decided, because the statement
-        // itself may have changed what its names mean.
-        let fresh = gate.decide_execute(decision, &[], cx.now);
-        let is_denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
-        if is_denied && fresh.sqlstate != sqlstate::UNAVAILABLE {
+        // Policy must still permit the statement. Its original analysis is reused, because the
+        // statement itself may have changed what its names mean. A denial with UNAVAILABLE does not
+        // count as lost access.
+        let current_decision = gate.decide_execute(decision, &[], cx.now);
+        let is_denied = matches!(current_decision.policy.verdict, Verdict::Deny(_));
+        if is_denied && current_decision.sqlstate != sqlstate::UNAVAILABLE {
             return Some(LostAccess::Reduced);
         }
 
@@ -88,7 +92,8 @@ pub fn lost_access_reason<G: Gate>(
             }
         }
 
-        // No column that it reads may have a stricter mask now.
+        // The SQL on the server has the masks of the old decision, so it must stop if any column
+        // that it reads has a stricter mask now.
         for statement in statements_run_by(&protocol.prepared, decision) {
             let decided_again = gate.decide_with_names(&statement, &names, cx.now);
             if has_stricter_masks(&statement, &decided_again) {

@@ -11,7 +11,11 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::session::pipeline::LimitCheck;
 use crate::wire::frame;
 
-/// Returns true if a value that can reach one of the screened `columns` looks screened.
+/// Returns true if an update may store redacted text over the real text in one of `columns`.
+///
+/// The edge redacts sensitive text in these "screened" columns when they are read. A client that
+/// saves a whole row would then write back, for example, `card **** ****`. `bind` has the Bind
+/// message's parameter values, if any.
 #[cold]
 fn writes_back_redacted_text(
     decision: &PostgresDecision,
@@ -37,7 +41,9 @@ fn writes_back_redacted_text(
             bound_parameter_value(given.token, &parameters).unwrap_or(given.token.as_bytes());
         let reaches_screened_column = match given.column {
             Some(name) => columns.iter().any(|screened| screened.column.eq_ignore_ascii_case(name)),
-            // A column's mask can look the same. The rewrite keeps that column's value.
+            // The value is not in a plain `name = value`, so it may reach any column. It is exempt
+            // only if it could be the placeholder of a masked column, because the rewritten SQL
+            // keeps such a column's real value.
             None => !may_be_column_mask(decision, value),
         };
         reaches_screened_column && looks_redacted(value)

@@ -154,7 +154,9 @@ impl ScreeningState {
         }
     }
 
-    /// Forwards one complete message of a result, and redacts the sensitive values in it.
+    /// Forwards one complete server message of a result to the client, and redacts ("screens") the
+    /// sensitive values in it. `whole` includes the message's header, and `screen` says which
+    /// columns and kinds of value to redact.
     pub(crate) fn screen_and_forward(
         &mut self,
         screen: &ScreeningRules,
@@ -167,7 +169,9 @@ impl ScreeningState {
         let tag = whole.first().copied().unwrap_or_default();
         let message_start = cx.out.to_client.len();
 
-        // Copy the message to the output. A plan without estimates gets constant ones.
+        // Copy the message to the output, where it is redacted below. The planner's estimates can
+        // reveal masked values, so EXPLAIN may have run without them. Tools fail without those
+        // fields, so such a row gets constant estimates.
         let row_with_costs = if screen.adds_costs && tag == server_tag::DATA_ROW {
             plan_costs::add_dummy_costs_to_explain_row(frame::body(whole))
         } else {
@@ -178,7 +182,8 @@ impl ScreeningState {
             None => send_to_client(usage, whole, cx),
         }
 
-        // A message that starts a result has no values. It says how to read the rows that follow.
+        // A message that starts a result has no values to redact. Its description is saved for the
+        // rows that follow: `self.plan` for DataRow, and `self.binary_copy` for CopyData.
         match tag {
             server_tag::ROW_DESCRIPTION => {
                 return self.set_plan_from_row_description(frame::body(whole), replies);
@@ -191,7 +196,11 @@ impl ScreeningState {
             _ => {}
         }
 
-        usage.rows_seen += u64::from(usage.is_counting);
+        // The message is a row. Rows are counted only if a policy rule depends on usage.
+        if usage.is_counting {
+            usage.rows_seen += 1;
+        }
+
         // The message is redacted in place, in the output buffer.
         let message = cx.out.to_client.get_mut(message_start..).unwrap_or_default();
         let Some(detect) = gate.detector() else { return };

@@ -294,8 +294,11 @@ fn needs_field_redaction(body: &[u8], replies: &ReplyTracker) -> bool {
     is_raised_by_user_code(body) || (is_data_error && is_running_statement_screened(replies))
 }
 
-/// Redacts each field of an error or notice that can contain values. Returns `None` if no field
-/// needs redaction.
+/// Returns the `body` of an error or notice with its possibly sensitive values redacted, or `None`
+/// if no field needs redaction.
+///
+/// Stored code, such as a function or trigger, works on unmasked values, so its messages can quote
+/// data that the client may not see.
 #[inline]
 fn redact_each_field(
     gate: &impl Gate,
@@ -305,9 +308,11 @@ fn redact_each_field(
 ) -> Option<Vec<u8>> {
     let field = |name| frame::error_field(body, name).unwrap_or_default();
 
-    // Class P0 has the errors of PL/pgSQL itself, such as those from RAISE.
+    // When the server itself reports an error inside stored code, it can quote the values that the
+    // code used. SQLSTATE class P0 is excluded: it has PL/pgSQL's own errors, as from RAISE.
     let is_plpgsql_error = field(field_tag::SQLSTATE).starts_with(b"P0");
     let is_from_server = is_server_message_of_stored_code(body) && !is_plpgsql_error;
+    // Class 23 is an integrity constraint violation, and 44000 a violated WITH CHECK OPTION.
     let is_constraint_violation = matches!(field(field_tag::SQLSTATE), [b'2', b'3', ..] | b"44000");
 
     replace_fields(body, |code, value| match code {
@@ -315,7 +320,8 @@ fn redact_each_field(
         field_tag::DETAIL if is_from_server && is_constraint_violation => {
             Some(REDACTION_MARKER.as_bytes().to_vec())
         }
-        // Dynamic SQL can have a value even in a name, so none of its text is kept.
+        // These fields quote the code's SQL. Dynamic SQL can have a value even in a name, so only
+        // the lines that give a function and a line number are kept.
         field_tag::CONTEXT | field_tag::INTERNAL_QUERY
             if has_dynamic_sql(field(field_tag::CONTEXT)) || is_from_server =>
         {
@@ -325,7 +331,8 @@ fn redact_each_field(
         field_tag::CONTEXT | field_tag::INTERNAL_QUERY => {
             rewrite_in_client_encoding(protocol, value, |text| redact_quoted(text, '\''))
         }
-        // Code can put arbitrary text in the name fields too.
+        // Code can put any text in these fields, even in those meant for names, so each is searched
+        // for sensitive values.
         field_tag::MESSAGE
         | field_tag::DETAIL
         | field_tag::HINT

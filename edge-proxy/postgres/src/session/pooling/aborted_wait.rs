@@ -74,8 +74,11 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Records that a statement did not run, and returns the error for the client. Returns `None`
-    /// if the message is not part of a statement.
+    /// Writes the audit records for a client message that gave up waiting for a pooled connection,
+    /// and so never reached a server. `whole` is the encoded message.
+    ///
+    /// Returns the error for the client, which has the SQLSTATE `code`. Returns `None` for a
+    /// message that gets no error, such as Sync.
     fn record_statement_not_run(
         &mut self,
         tag: u8,
@@ -98,23 +101,25 @@ impl<G: Gate> Session<G> {
         // Only a Bind has parameters. Their types come from the prepared statement that it names.
         let bind = if tag == client_tag::BIND { frame::read_bind(body) } else { None };
         let statements = &self.protocol.prepared.statements;
-        let bound = bind.as_ref().and_then(|bind| statements.get(bind.statement));
-        let known_types = bound.map(|statement| Arc::clone(statement.known_parameter_types()));
+        let bound_statement = bind.as_ref().and_then(|bind| statements.get(bind.statement));
+        let known_types =
+            bound_statement.map(|statement| Arc::clone(statement.known_parameter_types()));
         let types = known_types.as_deref().unwrap_or_default();
         let parameters = bind.as_ref().map(|bind| BindParameters { tail: bind.tail, types });
 
-        // The audit record needs a decision. An unknown statement is recorded as a refusal.
+        // An audit record includes the policy decision. Query and Parse carry SQL to decide, and a
+        // Bind reuses its statement's decision. Anything else is recorded as a refusal.
         let known_decision = match tag {
             client_tag::QUERY => frame::query_text(body).map(|text| self.gate.decide(text, cx.now)),
             client_tag::PARSE => {
                 frame::read_parse_message(body).map(|parse| self.gate.decide(parse.text, cx.now))
             }
-            _ => bound.map(|statement| Arc::clone(&statement.decision)),
+            _ => bound_statement.map(|statement| Arc::clone(&statement.decision)),
         };
         let decision: Arc<PostgresDecision> =
             known_decision.unwrap_or_else(|| self.gate.refuse(code, &error.message, &error.hint));
 
-        // Record the statement, and then its outcome.
+        // The audit log has one record for the statement and one for its outcome, "cancelled".
         let run = writ_enforcement::record_unrunnable_statement(
             &mut self.admission_engine(protocol, parameters, cx),
             &decision,
@@ -127,8 +132,11 @@ impl<G: Gate> Session<G> {
         Some(error)
     }
 
-    /// Answers the front message without a connection if its wait was aborted. `whole` is empty if
-    /// the message is not read. Returns true if the message was consumed.
+    /// Answers the client's next message in place of the server, if the message was waiting for a
+    /// pooled connection and that wait was aborted, for example by a cancel request.
+    ///
+    /// `whole` is the encoded message, or empty if it has not been read. Returns true if the
+    /// message was answered, and false if it must keep waiting.
     pub(crate) fn answer_aborted_wait(
         &mut self,
         tag: u8,
@@ -137,24 +145,26 @@ impl<G: Gate> Session<G> {
     ) -> bool {
         let Session { enforcer, protocol, lease, .. } = self;
         if protocol.replies.skipping_to_sync {
-            // The messages skipped before this Sync never reached a server.
+            // An earlier aborted message made the edge skip to this Sync. No server saw those
+            // messages, so the edge sends the ReadyForQuery itself.
             protocol.replies.skipping_to_sync = false;
             send_ready_for_query(&mut enforcer.usage, cx);
             return true;
         }
 
-        // The wait was aborted if the lease has an error code for the message.
+        // `lease` tracks the session's connection. It has an error code only if the wait was
+        // aborted, and the session then stops asking the pool for a connection.
         let ConnectionLease::None { abort_code, .. } = lease else { return false };
         let Some(code) = abort_code.take() else { return false };
         if lease.clear_connection_request() {
             cx.out.effects.push(Effect::StopAcquiring);
         }
 
-        // An admission that has begun records its own statement. Otherwise it is recorded here.
-        let mut error = self.abandon_admission("cancelled by the client", cx);
-        if error.is_none() {
-            error = self.record_statement_not_run(tag, whole, code, cx);
-        }
+        // The statement needs an audit record. If it was already in admission (waiting for approval
+        // or auditing), abandoning that writes the record. Otherwise it is written here.
+        let error = self
+            .abandon_admission("cancelled by the client", cx)
+            .or_else(|| self.record_statement_not_run(tag, whole, code, cx));
 
         // The edge now does what the server does for a failed message. After an error in the
         // extended protocol, that means skipping the messages up to Sync.

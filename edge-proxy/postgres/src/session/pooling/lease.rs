@@ -147,8 +147,10 @@ impl ConnectionLease {
         }
     }
 
-    /// Returns true if the client's next message has no connection to use, and requests one if
-    /// necessary.
+    /// Returns true if the client's next message cannot be handled with a server connection yet.
+    ///
+    /// With pooling, a session holds no connection between transactions. This asks the pool for one
+    /// when it is needed.
     #[inline]
     pub(crate) fn must_await_connection(
         &mut self,
@@ -162,12 +164,13 @@ impl ConnectionLease {
         };
 
         if replies.skipping_to_sync || abort_code.is_some() {
-            // The message is answered without a connection.
+            // The wait for a connection was aborted. The caller answers the message with an error,
+            // or skips it, so no connection is requested.
             return true;
         }
 
-        // A statement waiting for votes needs no connection. Otherwise held statements could
-        // exhaust the pool.
+        // A statement that is held until people approve it needs no connection yet. If it took one,
+        // held statements could exhaust the pool.
         if enforcer.admission.waits_for_votes() {
             return false;
         }
@@ -286,8 +289,11 @@ impl ConnectionLease {
         };
     }
 
-    /// Prepares the session's statement `name` on a connection that lacks it. `undo` is applied if
-    /// the Parse fails. With `UndoRecord::Nothing`, the session keeps its current statement.
+    /// Prepares the session's statement `name` again, on a server connection that lacks it. This is
+    /// needed with pooling, where the client may have prepared it on another connection.
+    ///
+    /// If the server rejects the Parse, `undo` says what the session's name reverts to. With
+    /// `UndoRecord::Nothing`, the session keeps its current statement.
     pub(crate) fn reprepare_on_backend(
         &mut self,
         name: &[u8],
@@ -296,7 +302,8 @@ impl ConnectionLease {
         protocol: &mut ProtocolState,
         cx: &mut StepContext<'_>,
     ) {
-        // A statement that may not be prepared is replaced by SQL that fails.
+        // There is a permit only if the policy decision allows the server to parse this SQL.
+        // Otherwise SQL that fails is sent, so that the server raises an error.
         let (text, out) = match PreparePermit::new(&prepared.decision) {
             Some(permit) => {
                 (protocol.encoded_sql(&prepared.decision), cx.out.prepare_buffer(permit))
@@ -314,7 +321,8 @@ impl ConnectionLease {
             undo => undo,
         };
 
-        // The replies to the Close and the Parse are hidden from the client.
+        // The client sent neither the Close nor the Parse, so their replies are queued as
+        // `Renewal`, which is not forwarded.
         protocol.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
         protocol.replies.pending.push_back(PendingReply::Renewal(undo));
         protocol.replies.mark_series_open();
@@ -404,7 +412,11 @@ impl ConnectionLease {
         replies.mark_series_open();
     }
 
-    /// Handles a Parse on a pooled connection. Returns false if the caller must still forward it.
+    /// Handles a client's Parse of the statement `name` when the server connection is pooled.
+    ///
+    /// Such a connection may lack this session's prepared statements, or have those of other
+    /// sessions. The client must still see the behavior of a connection of its own. Returns true if
+    /// the Parse needs no forwarding, and false if the caller must forward it.
     #[inline]
     pub(crate) fn handle_pooled_parse(
         &mut self,
@@ -417,8 +429,8 @@ impl ConnectionLease {
             return false;
         }
 
-        // The client reuses a name that its session has already prepared. That is certain only if
-        // no SQL has prepared or deallocated statements on the connection.
+        // Case 1: the session has already prepared this name, so the Parse must fail. That is
+        // certain only if no SQL has prepared or deallocated statements on the connection.
         let is_named = !name.is_empty();
         if is_named
             && let ConnectionLease::Shared {
@@ -427,19 +439,20 @@ impl ConnectionLease {
             } = *self
             && let Some(existing) = protocol.prepared.statements.get(name).cloned()
         {
-            // The name must be taken, so that the server raises its own duplicate statement error.
+            // The server raises its duplicate statement error only if it knows the name.
             if !self.backend_has_statement(name, &existing) {
                 self.reserve_statement_name(name, &mut protocol.replies, cx);
             }
             return false;
         }
 
+        // Case 2: the connection already has the same statement, so it is not parsed again.
         if is_named
             && self.backend_has_identical_statement(name, prepared)
             && !protocol.replies.may_be_in_failed_transaction()
         {
-            // The server already has the statement. Send a no-op, so that the reply arrives in
-            // order.
+            // The client's reply must keep its place among the others. So a Close that does nothing
+            // is sent, and its reply stands in for that of the Parse.
             write::close_frame(b'S', UNUSED_STATEMENT_NAME, cx.out.control_buffer());
             protocol.replies.mark_series_open();
             let undo = protocol.prepared.set_statement(name, Some(prepared.clone()));
@@ -447,7 +460,7 @@ impl ConnectionLease {
             return true;
         }
 
-        // The Parse is forwarded, so another session's statement must not occupy its name.
+        // Case 3: the Parse is forwarded, so another session's statement must not occupy its name.
         self.close_conflicting_statement(name, &mut protocol.replies, cx);
         self.note_prepared(name, Some(prepared));
         false

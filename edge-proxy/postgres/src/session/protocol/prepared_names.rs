@@ -141,16 +141,19 @@ impl PreparedNames {
         UndoRecord::Portal(name.into(), before.map(Box::new))
     }
 
-    /// Reverts the assumed effect of a message. `later` has the pending messages that follow it.
+    /// Restores a prepared statement or portal name after the server has rejected the message that
+    /// changed it.
     ///
-    /// If one of those has redefined the name, its definition stays and it inherits this message's
-    /// undo record (E1).
+    /// The edge updates its names when it forwards a message, before the reply arrives. `undo` has
+    /// the name and its previous definition. `later` has the messages that were forwarded
+    /// afterwards and are still unanswered.
     pub(crate) fn undo(&mut self, undo: UndoRecord, later: &mut VecDeque<PendingReply>) {
         let later_records = later.iter_mut().filter_map(PendingReply::undo_record_mut);
         match undo {
             UndoRecord::Nothing => {}
             UndoRecord::Statement(name, previous) => {
-                // A later message that redefines the name takes over the previous definition.
+                // If a later message has redefined the name, its definition stays for now. Should
+                // it fail too, it must restore our previous definition, not the rejected one (E1).
                 for record in later_records {
                     if let UndoRecord::Statement(later_name, later_previous) = record
                         && *later_name == name
@@ -185,9 +188,11 @@ impl PreparedNames {
         }
     }
 
-    /// Drops all portals at the end of a transaction, except those created by Binds that are still
-    /// unanswered. Those belong to the next transaction, and a FETCH from one must not be mistaken
-    /// for a FETCH from a cursor (E1).
+    /// Forgets the session's portals when a transaction ends, as the server does.
+    ///
+    /// A client can send ahead, so `unanswered` may have Binds of the next transaction. Their
+    /// portals are kept. Otherwise a FETCH from one would be mistaken for a FETCH from a cursor
+    /// (E1).
     #[inline]
     pub(crate) fn forget_portals(&mut self, unanswered: &mut VecDeque<PendingReply>) {
         if unanswered.is_empty() {
@@ -205,7 +210,8 @@ impl PreparedNames {
                 continue;
             };
 
-            // The name's previous portal is gone, unless an earlier pending message created it.
+            // `previous` is restored if this message fails. For the first message that uses a name,
+            // that portal belongs to the ended transaction, so it must not come back.
             let is_first_use = seen_names.insert(name);
             if is_first_use {
                 *previous = None;

@@ -160,8 +160,11 @@ impl SplitQuery {
         position.map_or(in_statement, |position| ErrorPositions::At(position + offset))
     }
 
-    /// Ends the current query of a split query string. Once the whole string is over, returns the
-    /// withheld messages that precede its ReadyForQuery.
+    /// Notes that the server has finished one part of a query string that the edge sends in parts.
+    ///
+    /// PostgreSQL runs a query string as one transaction, so the edge adds its own BEGIN and
+    /// COMMIT. The last CommandComplete is withheld until that commit. Returns the withheld bytes,
+    /// which may be empty, once the whole string is over. Returns `None` while parts remain.
     pub(crate) fn finish_query(
         &mut self,
         has_failed: bool,
@@ -177,7 +180,7 @@ impl SplitQuery {
                 false
             }
             QueryRole::Statement { .. } | QueryRole::OwnCommit => self.has_own_transaction,
-            // If even this fails, the client sees the failed transaction.
+            // The edge does not retry its ROLLBACK, so the client sees any transaction left.
             QueryRole::OwnRollback => false,
         };
         self.has_own_transaction = is_in_transaction && owns_transaction;

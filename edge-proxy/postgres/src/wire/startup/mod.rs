@@ -209,6 +209,9 @@ impl StartupNegotiation {
     }
 
     /// Handles a complete start-up packet. `code` is a request code or a protocol version.
+    ///
+    /// Before its StartupMessage, a client may ask for TLS once and for GSSAPI encryption once. The
+    /// `_settled` fields are true when that request is no longer allowed.
     fn on_packet(&mut self, code: u32, body: &[u8]) -> StartupAction {
         match code {
             CANCEL_REQUEST => parse_cancel_request(body),
@@ -223,7 +226,7 @@ impl StartupNegotiation {
                     return StartupAction::Decline;
                 }
 
-                // One encryption is enough.
+                // GSSAPI encryption cannot be requested on top of TLS.
                 self.tls = true;
                 self.gssenc_settled = true;
                 StartupAction::StartTls
@@ -232,7 +235,8 @@ impl StartupNegotiation {
                 self.gssenc_settled = true;
                 StartupAction::Decline
             }
-            // A repeated encryption request is rejected as an unsupported version.
+            // Any other code is the protocol version of a StartupMessage. A repeated encryption
+            // request also ends up here, and is rejected as an unsupported version.
             _ => parse_startup(ProtocolVersion::from_code(code), body),
         }
     }

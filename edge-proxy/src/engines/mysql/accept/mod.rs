@@ -84,6 +84,7 @@ impl MysqlAcceptor {
             tokio::time::timeout(login.limits.login_timeout(), self.greet(tcp, peer)).await;
         drop(permit);
 
+        // A timeout is treated like any other I/O error in the handshake.
         let mut client = match greeted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(Some(client)) => client,
             // The client has been refused already.
@@ -96,6 +97,7 @@ impl MysqlAcceptor {
         };
         trace.finish_step(LoginTraceStep::Tls);
 
+        // Authenticate the client, and connect it to the server.
         match self.admit(&mut client, &mut trace).await {
             Ok(opened) => {
                 let task = (opened.build_task)(client.packets.stream);
@@ -121,13 +123,14 @@ impl MysqlAcceptor {
         let proxies = &self.shared.transport.proxies;
 
         // A trusted proxy first sends the client's real address. Other clients send nothing before
-        // the greeting.
+        // the greeting. `?` returns an I/O error, and the inner error is a refusal for the client.
         let address = if proxies.contains(peer.ip().to_canonical()) {
             read_client_address(proxies, &mut tcp, peer).await?
         } else {
             Ok(peer)
         };
 
+        // The edge's greeting is built from that of the real server, which may be unavailable.
         let server = self.server_greeting().await;
         let (address, server) = match (address, server) {
             (Ok(address), Ok(server)) => (address, server),
@@ -140,6 +143,7 @@ impl MysqlAcceptor {
             }
         };
 
+        // Send the greeting, and read the client's answer. The client may switch to TLS first.
         let greeting = new_greeting(&server, &login.random);
         let tls = self.shared.tls.current();
         let asks_for_certificate = false;

@@ -115,8 +115,10 @@ impl MysqlAcceptor {
     }
 
     /// Opens the session of an authenticated client: checks that it may connect, connects to the
-    /// server, and registers and records the session. `reserved` is its place among the edge's
-    /// sessions.
+    /// server, and registers and audits the session.
+    ///
+    /// `reserved` counts the session against the edge's session limit. The result has a closure
+    /// that builds the session's task once the caller supplies the client's stream.
     pub(super) async fn open_session(
         &self,
         reserved: OwnedSemaphorePermit,
@@ -124,38 +126,41 @@ impl MysqlAcceptor {
         SessionStart { request, origin, greeting_id, setup }: SessionStart<'_>,
         trace: &mut LoginTrace,
     ) -> Result<OpenedSession, ClientRefusal> {
-        // Check that the client may connect.
+        // Check the principal's session limits, and then policy. The resulting `gate` decides each
+        // later statement, and `limits` has the session's timeouts.
         let login = &self.shared.login;
         let name = self.database.as_str();
         let admitted = login.admit(reserved, identity, name, ENGINE, origin.channel).await?;
         let database = downcast_database::<MysqlDatabase>(&admitted.database)?;
         let application = printable_application_name(request);
-        let (gate, terms) =
+        let (gate, limits) =
             self.authorize_client(&database, &admitted.identity, origin, &application)?;
         login.begin_deployment(&admitted.identity, &admitted.database).await?;
 
-        // Connect to the server.
+        // Connect with the database account that policy chose, and apply the session's settings.
         let account = gate.account_name().to_owned();
         let profile =
             admitted.session_profile(origin, gate.authorization().actor(), application, account);
-        let forwarded = login_request_for_server(request, &profile);
+        let server_login = login_request_for_server(request, &profile);
         let read_only = gate.authorization().is_read_only().then(|| READ_ONLY_STATEMENT.to_owned());
-        let setup = [setup, read_only, terms.lock_timeout.map(lock_timeout_statement)];
+        let setup_statements = [setup, read_only, limits.lock_timeout.map(lock_timeout_statement)];
         let (server, settings) =
-            connect_to_server(&database, gate.login_kind(), forwarded, setup).await?;
+            connect_to_server(&database, gate.login_kind(), server_login, setup_statements).await?;
         trace.finish_step(LoginTraceStep::Connection);
 
-        // Register the session, so that it can be cancelled by either of its connection IDs.
+        // The client may know the connection ID from the edge's greeting or the server's own. Both
+        // are registered, so that either can be used to cancel a statement.
         let registered = login.register_session(&admitted, &profile, CANCEL_KEY_BYTES)?;
         let process_id = registered.registration.process_id;
         let server_id = server.greeting.connection_id;
-        let ids = self.ids.register([greeting_id.unwrap_or(server_id), server_id], process_id);
+        let connection_ids =
+            self.ids.register([greeting_id.unwrap_or(server_id), server_id], process_id);
         let cancel = CancelRequest { process_id, key: registered.cancel_key.clone() };
 
-        // Record the start of the session.
+        // Write the audit record, and create the supervisor, which enforces the timeouts.
         let opening = SessionOpening {
             profile: &profile,
-            terms: &terms,
+            terms: &limits,
             epoch: gate.state().config.epoch,
             tls: true,
             channel: origin.channel,
@@ -169,7 +174,7 @@ impl MysqlAcceptor {
             session.start_script(id.clone());
         }
         let build_task = Box::new(move |client| {
-            MysqlTask::new(session, client, server, database, ids, supervisor)
+            MysqlTask::new(session, client, server, database, connection_ids, supervisor)
         });
         Ok(OpenedSession { build_task, recorded, status, cancel })
     }
@@ -192,8 +197,11 @@ impl MysqlAcceptor {
     }
 }
 
-/// Opens the session's connection to the server, runs the `setup` statements, and checks that the
-/// edge reads SQL as the server does there.
+/// Opens a session's connection to the server as the account `login`, and runs the `setup`
+/// statements that are present.
+///
+/// Also returns the server's settings that affect how SQL is parsed. The client is refused if the
+/// edge cannot parse SQL as the server does with them, or if the account has too many privileges.
 async fn connect_to_server(
     served: &MysqlDatabase,
     login: LoginKind,
@@ -214,6 +222,8 @@ async fn connect_to_server(
         refusal_for_bad_request(served, &request, &error).unwrap_or_else(|| log_and_refuse(&error))
     })?;
 
+    // A limited account protects data only if it has no more privileges than its kind allows. A
+    // refusal is returned at the end, where the connection is closed.
     let privileges_refusal =
         refusal_for_excess_privileges(served, login, &target.database.username, &mut server)
             .await

@@ -16,7 +16,10 @@ const SCHEMAS_QUERY: &str = "SELECT schema_name FROM information_schema.schemata
 /// The errors of a statement for which the account lacks a privilege.
 const ACCESS_DENIED_ERRORS: [u16; 6] = [1044, 1045, 1142, 1227, 1269, 1410];
 
-/// Logs in with each of the database's accounts, and checks its privileges.
+/// Logs in with each of the database's accounts, and reports the problems with its privileges.
+///
+/// `main` is the edge's main account. The optional "limited" accounts have fewer privileges, so
+/// that the server itself restricts the sessions that use them.
 pub(crate) async fn read_account_report(
     main: ConnectTarget<'_>,
 ) -> Result<AccountReport, MysqlReadError> {
@@ -29,6 +32,7 @@ pub(crate) async fn read_account_report(
     let grants = connection.query(GRANTS_QUERY).await?;
     connection.close().await;
 
+    // Name each schema as a GRANT does, which depends on the `partial_revokes` setting.
     let objects =
         schemas.iter().flatten().map(|schema| grant_object(schema, has_partial_revokes)).collect();
     let mut report = AccountReport {

@@ -26,8 +26,11 @@ fn value_hashes_query(ColumnRef { schema, relation, column }: &ColumnRef) -> Str
 
 #[async_trait::async_trait]
 impl DeploymentReader for MysqlDatabase {
-    /// Sessions do not track the columns that they use, so this samples the sensitive columns and
-    /// those that `before` lacks.
+    /// Reads the database's objects, and hashes of sample values. Snapshots from before and after a
+    /// deployment are compared, to find the columns into which it copied sensitive data.
+    ///
+    /// `before` is the earlier snapshot, if this is the later one. MySQL sessions do not track the
+    /// columns that they use, so this samples the sensitive columns and those that `before` lacks.
     async fn read_snapshot(
         &self,
         before: Option<&DatabaseSnapshot>,
@@ -55,7 +58,8 @@ impl DeploymentReader for MysqlDatabase {
             .map_err(|error| error.to_string())?;
         let columns = snapshot.columns_to_sample(before, &UsedColumns::default()).concat();
         for column in columns {
-            // The main login may be unable to read a table, and then so is the deployment.
+            // A failed query is skipped. If the edge's main login cannot read the table, the
+            // deployment cannot have read it either.
             let Ok(rows) = connection.query(value_hashes_query(&column)).await else { continue };
             let nullable_rows: Vec<Vec<_>> =
                 rows.into_iter().map(|row| row.into_iter().map(Some).collect()).collect();

@@ -191,8 +191,10 @@ impl MysqlCatalogSource {
         Ok(view)
     }
 
-    /// Builds a new catalog if the listing in `inputs`, or the order of magnitude of a table's
-    /// size, has changed since the last one.
+    /// Builds a new catalog if the server's objects, or the order of magnitude of a table's size,
+    /// have changed. `inputs` has the current list of objects, and this adds the sizes.
+    ///
+    /// `self.known` holds the last catalog and the inputs that it was built from.
     async fn rebuild_if_changed(
         &mut self,
         connection: &mut MysqlConnection,
@@ -200,6 +202,8 @@ impl MysqlCatalogSource {
     ) -> Result<(), MysqlReadError> {
         let mut estimates = connection.query(ROW_ESTIMATES_QUERY).await?;
         self.sizes_checked_at = Instant::now();
+        // InnoDB's estimate often stays too low after a rolled-back DELETE. Row limits depend on
+        // it, so each estimate is raised to its recent peak.
         self.peaks.raise_estimates(&mut estimates, self.sizes_checked_at);
 
         // A row has the schema, the table's name and its estimated rows. Only the binary logarithm
@@ -225,6 +229,7 @@ impl MysqlCatalogSource {
         let built = tokio::task::spawn_blocking(build).await;
         let catalog = built.ok().flatten().ok_or(MysqlReadError::Shape)?;
 
+        // The tables of the new catalog must be sampled for sensitive columns.
         self.views.sample_new_catalog(&catalog.shared).await;
         let server = ServerDescription {
             catalog: Arc::new(catalog),

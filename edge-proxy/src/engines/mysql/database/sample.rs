@@ -71,8 +71,8 @@ impl MysqlSampler {
         Ok(rows.into_iter().map(|row| row.into_iter().map(value).collect()).collect())
     }
 
-    /// Adds the newest rows to the first rows of a large table, and values for the columns that are
-    /// empty in both. `table` is the table's quoted name with its alias.
+    /// Adds to `rows`, the first rows of a large table, so that they better show which columns hold
+    /// sensitive data. `table` is the table's quoted name with its alias.
     async fn extend_sample(
         &mut self,
         catalog: &Catalog,
@@ -80,6 +80,7 @@ impl MysqlSampler {
         table: &str,
         rows: &mut Vec<ResultRow>,
     ) -> Result<(), MysqlQueryError> {
+        // Recent rows may hold other data than old ones, so add the newest if they can be sorted.
         let mut order = String::new();
         if let Some(sort_key) = newest_first_order(catalog, relation) {
             order = format!(" ORDER BY {sort_key}");
@@ -87,6 +88,7 @@ impl MysqlSampler {
             rows.extend(newest_rows);
         }
 
+        // A column that has no value in the sample cannot be judged by its contents.
         let empty_columns = empty_column_indexes(relation, rows);
         let has_value_conditions: Vec<_> = empty_columns
             .iter()
@@ -97,7 +99,8 @@ impl MysqlSampler {
             return Ok(());
         }
 
-        // Search a limited number of rows for those that have a value in one of the empty columns.
+        // Search a limited number of rows for values in those columns. The other columns are
+        // already sampled, so they are set to NULL in the added rows.
         let columns: Vec<_> =
             relation.columns.iter().map(|column| quote_name(&column.name)).collect();
         let searched_rows =

@@ -148,8 +148,9 @@ impl EngineTask for MysqlTask {
     /// Sends the client its remaining output, tells the server to quit, and closes both
     /// connections. Errors are ignored, because the session is over.
     async fn flush_and_close(&mut self) {
-        // E1: a statement that was not sent completely is not sent at all. Nothing may follow its
-        // first part, not even QUIT.
+        // Unsent output for the server may be the rest of a partly sent statement. It is dropped,
+        // and QUIT is not sent either, because the server would read it as part of the statement
+        // (E1).
         let is_between_packets = self.outbox.to_server.is_empty();
         let client = &mut self.client.stream;
         let server = &mut self.server.peer.stream;

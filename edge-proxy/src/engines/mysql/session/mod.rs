@@ -77,7 +77,10 @@ impl MysqlTask {
         )
     }
 
-    /// Writes to both peers and reads from them. Returns true if the core may be able to continue.
+    /// Writes queued output to the client and the server, and reads their input into their inboxes.
+    ///
+    /// Returns true if the session's protocol state machine may now be able to continue: input has
+    /// arrived, a peer has ended, or the client's output is no longer backlogged.
     fn exchange_bytes(&mut self, cx: &mut Context<'_>) -> bool {
         let Self { session, client, server: ServerLink { peer: server, .. }, outbox, .. } = self;
         let eof_before = (client.eof, server.eof);
@@ -86,7 +89,8 @@ impl MysqlTask {
         // A peer that cannot be written to counts as ended.
         let sent_to_client = client.poll_send(&mut outbox.to_client, cx);
         if matches!(sent_to_client, Poll::Ready(Err(_))) {
-            // The reply must still be read, for its outcome.
+            // The client is gone, so its output is discarded. The server's reply is still read,
+            // because the statement's outcome must be recorded.
             client.eof = true;
             outbox.to_client.clear();
         }
@@ -95,18 +99,19 @@ impl MysqlTask {
             server.eof = true;
         }
 
-        // A full inbox is read further only if the core is waiting for a packet, whose size it
-        // limits. The server is not read while the client's output is backlogged.
-        let has_room = outbox.to_client.len() < BACKLOG_BYTES_MAX;
-        let reads_client =
-            client.inbox.len() < BACKLOG_BYTES_MAX || (has_room && session.wants_command());
-        let reads_server =
-            has_room && (server.inbox.len() < BACKLOG_BYTES_MAX || session.wants_reply());
-        let has_read_client = reads_client && client.receive_or_end(cx);
-        let has_read_server = reads_server && server.receive_or_end(cx);
+        // Reading stops when buffers fill up, so that a fast peer cannot exhaust memory. A full
+        // inbox is read further only if the session needs the rest of a packet, whose size it
+        // limits. The server is not read at all while the client's output is backlogged.
+        let client_keeps_up = outbox.to_client.len() < BACKLOG_BYTES_MAX;
+        let may_read_client =
+            client.inbox.len() < BACKLOG_BYTES_MAX || (client_keeps_up && session.wants_command());
+        let may_read_server =
+            client_keeps_up && (server.inbox.len() < BACKLOG_BYTES_MAX || session.wants_reply());
+        let has_read_client = may_read_client && client.receive_or_end(cx);
+        let has_read_server = may_read_server && server.receive_or_end(cx);
 
         let has_peer_ended = eof_before != (client.eof, server.eof);
-        let has_backlog_cleared = was_backlogged && has_room;
+        let has_backlog_cleared = was_backlogged && client_keeps_up;
         has_read_client || has_read_server || has_peer_ended || has_backlog_cleared
     }
 

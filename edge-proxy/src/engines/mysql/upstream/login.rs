@@ -83,13 +83,17 @@ fn respond(
     Err(refused_error(database, reason, false))
 }
 
-/// Connects to one server, and sends `request` with the credential of `target`.
+/// Connects to one MySQL server, and logs in by sending `request` with the credential of `target`.
+///
+/// `used` supplies the password, and remembers it so that the caller can try another one if the
+/// server rejects it.
 pub(super) async fn log_in(
     target: ConnectTarget<'_>,
     mut request: LoginRequest,
     used: &mut UsedCredentials,
 ) -> Result<MysqlConnection, ConnectError> {
     let database = target.database;
+    // A rotated secret may name another user than the configured one.
     let alternate_user = used.prepare_login_attempt(target).await?;
     request.user = alternate_user.unwrap_or_else(|| database.username.clone());
 
@@ -106,6 +110,8 @@ pub(super) async fn log_in(
         _ => used.password(target).await?,
     };
     answer_first_challenge(database, &greeting, &password, &mut request)?;
+
+    // Of the requested capabilities, keep only those that the edge can pass through.
     request.capabilities = (request.capabilities & capability::FORWARDED) | capability::MYSQL;
 
     // Switch to TLS before the login request is sent, unless TLS is disabled.
@@ -166,12 +172,14 @@ async fn switch_to_tls(
     Ok(PacketStream::new(UpstreamStream::Tls(Box::new(tls)), plain.sequence))
 }
 
-/// Answers the server until it accepts the login. Returns its status flags.
+/// Answers a MySQL server's authentication packets, after the login request has been sent. Returns
+/// the server's status flags once it accepts the login.
 async fn authenticate(
     packets: &mut PacketStream<UpstreamStream>,
     database: &Database,
     password: &Secret<String>,
 ) -> Result<u16, ConnectError> {
+    // The number of packets is limited, so that a server cannot prolong the login forever.
     for _ in 0..LOGIN_PACKETS_MAX {
         let payload = packets.read_login_packet().await.map_err(protocol_error)?;
         let response = if let Some(challenge) = AuthChallenge::parse_switch(&payload) {
@@ -184,6 +192,7 @@ async fn authenticate(
             // The server asks for the password itself, which is sent only over TLS.
             [password.expose().as_bytes(), b"\0"].concat()
         } else if payload == FULL_AUTHENTICATION {
+            // Without TLS, the password cannot be sent safely, so the login fails.
             let reason = format!(
                 "{CACHING_SHA2_PASSWORD} needs TLS; set --tls verify-full or --tls require for the database"
             );

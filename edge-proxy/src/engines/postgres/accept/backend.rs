@@ -75,8 +75,11 @@ pub(super) fn main_login_parameters(parameters: &[(String, String)]) -> Vec<(Str
     parameters.iter().filter(|(name, _)| name != LOGIN_KIND_PARAMETER).cloned().collect()
 }
 
-/// Opens the session's own database connection or, with transaction pooling, gets its pool key and
-/// greeting.
+/// Links a new session to its database, and returns the server's greeting: the parameters and name
+/// resolution settings that the session starts with.
+///
+/// Without pooling, the link is the session's own connection. With pooling, it holds only the key
+/// under which the session borrows connections later. `parameters` are the startup parameters.
 pub(super) async fn open_upstream_link(
     served: &PostgresDatabase,
     principal: &PrincipalId,

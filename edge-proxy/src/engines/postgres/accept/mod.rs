@@ -112,8 +112,11 @@ struct AdmittedClient {
 }
 
 impl PostgresAcceptor {
-    /// Serves one connection until it closes. Returns the client instead if it wants to send a
-    /// script.
+    /// Serves one connection to the PostgreSQL port: a session, a cancel request, or neither.
+    ///
+    /// Returns `None` when the connection is finished. A client that has come to submit a script
+    /// for approval or execution is returned instead, still unauthenticated, for the caller to
+    /// serve.
     async fn serve_connection(
         self,
         tcp: TcpStream,
@@ -130,7 +133,9 @@ impl PostgresAcceptor {
 
         match outcome {
             HandshakeOutcome::Session(mut stream, startup) => {
-                // A refusal for the PROXY header is sent only now, when the client can read it.
+                // `client_address` is an error if the PROXY protocol header, in which a load
+                // balancer gives the client's address, was unacceptable. The client can read that
+                // error only now, after the handshake.
                 let address = match client_address {
                     Ok(address) => address,
                     Err(refusal) => {
@@ -161,7 +166,8 @@ impl PostgresAcceptor {
         None
     }
 
-    /// Reads the PROXY protocol header and runs the handshake, both within the login timeout.
+    /// Reads any PROXY protocol header, and then runs the handshake up to the client's
+    /// StartupMessage or cancel request. Both must finish within the login timeout.
     async fn complete_handshake(
         &self,
         mut tcp: TcpStream,
@@ -176,6 +182,8 @@ impl PostgresAcceptor {
         let (acceptor, channel_binding) = self.tls_acceptor();
         let proxies = &self.shared.transport.proxies;
         let handshake = Box::pin(async move {
+            // An I/O error ends the handshake. An unacceptable header does not: its refusal is kept
+            // in `client_address`, and is sent once the client can read it.
             let client_address =
                 read_client_address(proxies, &mut tcp, peer).await?.map_err(Box::new);
             run_handshake(tcp, &acceptor).await.map(|outcome| (outcome, client_address))
@@ -240,7 +248,11 @@ impl PostgresAcceptor {
         self.shared.login.close_session(recorded, summary);
     }
 
-    /// Logs the client in. Returns `None` if it was refused or has disconnected.
+    /// Logs a client in, and builds the task that runs its session. Returns `None` if the client
+    /// was refused or has disconnected.
+    ///
+    /// The `RecordedSession` holds the session's registration and its place in the session limits,
+    /// so it must live as long as the task.
     async fn log_in(
         &self,
         mut stream: ClientStream,
@@ -248,6 +260,8 @@ impl PostgresAcceptor {
         bound_origin: Box<BoundOrigin>,
         mut trace: LoginTrace,
     ) -> Option<(Box<PostgresTask>, RecordedSession)> {
+        // Authenticate the client, check policy, connect to the database, and register the session.
+        // `gate` decides the session's statements, and `terms` has its timeouts and login notices.
         let (client, registered) =
             self.admit_or_refuse(&mut stream, &startup, &bound_origin, &mut trace).await?;
         let AdmittedClient { gate, database, admitted, link, main_login, greeting, profile, terms } =
@@ -264,7 +278,7 @@ impl PostgresAcceptor {
         stream.write_all(&success_messages).await.ok()?;
         stream.flush().await.ok()?;
 
-        // Record the start of the session.
+        // Write the audit record, and create the supervisor, which enforces the timeouts.
         let opening = SessionOpening {
             profile: &profile,
             terms: &terms,
@@ -280,6 +294,7 @@ impl PostgresAcceptor {
         if let Some(id) = origin.script {
             session.start_script(id);
         }
+        // Some startup parameters change how the server reads SQL, so the session must know them.
         if let Ok(parameters) = ClientParameters::read(&startup) {
             for (name, value) in parameters.settings_affecting_sql_meaning() {
                 session.note_startup_setting(name, value);
@@ -374,7 +389,10 @@ impl PostgresAcceptor {
         shared.login.admit(reserved, proven, database, ENGINE, origin.channel).await
     }
 
-    /// Authenticates the client, checks that policy lets it connect, and links it to its database.
+    /// Authenticates a client, checks that policy lets it connect, and links it to its database.
+    ///
+    /// The result has all that its session needs, including the `gate` that decides its statements
+    /// and the `terms`, which are its timeouts and login notices.
     async fn admit_client(
         &self,
         stream: &mut ClientStream,
@@ -393,6 +411,9 @@ impl PostgresAcceptor {
         let application = requested.application_name();
         let sets_search_path = requested.sets_search_path();
         let mut gate = self.authorize_client(&client, &requested)?;
+
+        // A deployment is a temporary grant of access whose changes are reported afterwards. For
+        // its sessions, this waits until the database's earlier state has been read.
         let deployment =
             self.shared.login.begin_deployment(client.identity, &admitted.database).await?;
         let terms = gate.session_limits_and_notices();
@@ -402,6 +423,7 @@ impl PostgresAcceptor {
             deployment.is_none() && origin.script.is_none() && database.pool().is_some();
         let parameters =
             self.prepare_upstream_login(&client, &mut gate, requested, &terms, is_pooled);
+        // A session with the limited writer role may later have to switch to the main login.
         let main_login = Self::main_login_link_for_writer(&gate, &parameters);
         let (link, greeting) = client.connect_unless_gone(stream, is_pooled, parameters).await?;
         if let Some(deployment) = deployment {
@@ -409,7 +431,8 @@ impl PostgresAcceptor {
         }
         trace.finish_step(LoginTraceStep::Connection);
 
-        // An intermediary could have changed the role, so check the one that the server reports.
+        // A pooler or proxy could have changed the requested role, so check the one that the server
+        // reports.
         let database_role = greeting.names.role.clone();
         backend::verify_server_reported_role(&gate, &database_role, &database)?;
         gate.set_initial_name_resolution(&greeting.names, sets_search_path);
@@ -439,8 +462,12 @@ impl PostgresAcceptor {
         Ok(gate)
     }
 
-    /// Returns the startup parameters for the session's database connection. Also gives the gate
-    /// the connection's label, and a way to recognize the principal's other sessions.
+    /// Returns the startup parameters for the session's database connection: those that the client
+    /// `requested`, restricted by policy, and those that the edge adds for its principal.
+    ///
+    /// Also stores two things in `gate`, which decides the session's statements: the label that
+    /// identifies the connection in `application_name`, and a test for the principal's own
+    /// sessions.
     fn prepare_upstream_login(
         &self,
         client: &AuthenticatedClient<'_>,
@@ -454,6 +481,7 @@ impl PostgresAcceptor {
         let session_id = if is_pooled { None } else { Some(&client.origin.session) };
         let label = client.database.database().label.label_for(principal, session_id);
 
+        // Policy can cap the client's lock timeout, and can make the session read-only.
         if let Some(max) = terms.lock_timeout {
             requested.cap_lock_timeout(max);
         }
@@ -462,6 +490,7 @@ impl PostgresAcceptor {
             requested.into_upstream_parameters(principal, session_id, label.as_ref(), is_read_only);
         parameters.extend(backend::principal_startup_parameters(gate, &self.shared.mask_key));
 
+        // A principal may cancel or terminate its own sessions, so the gate must recognize them.
         let ownership_check = self.shared.login.sessions.session_ownership_check(principal.clone());
         gate.set_session_ownership_check(ownership_check);
         gate.set_application_name_label(label);

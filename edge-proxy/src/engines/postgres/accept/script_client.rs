@@ -42,6 +42,9 @@ struct ScriptConnection {
 }
 
 /// Serves a connection to the PostgreSQL port until it closes.
+///
+/// Most clients open an ordinary session. A script client instead submits several statements at
+/// once, to have them approved or run, and gets progress updates in return.
 pub(crate) async fn serve_session_or_script(
     connector: Arc<LocalConnector>,
     tcp: TcpStream,
@@ -153,11 +156,12 @@ async fn read_script(stream: &mut ClientStream) -> io::Result<v1::QueryScript> {
 }
 
 impl ScriptConnection {
-    /// Sends the updates until there are no more. Returns early if the client disconnects.
+    /// Sends a script's progress `updates` to the client, as the rows of one PostgreSQL query
+    /// result. Returns when there are no more, or early if the client disconnects.
     async fn send_updates(mut self, mut updates: UnboundedReceiver<Update>) -> io::Result<()> {
         const COLUMN_COUNT: i16 = 1;
 
-        // RowDescription: the result has a single text column.
+        // RowDescription: the result has a single text column. This is sent with the first write.
         let mut out = BytesMut::new();
         framed(b'T', &mut out, |out| {
             out.put_i16(COLUMN_COUNT);

@@ -57,16 +57,20 @@ pub(super) async fn read_catalog(
     Ok(parsed?)
 }
 
-/// Queries the catalog as JSON, without the definitions in `left_out`. Each retry also leaves out
-/// the definitions that are locked by then. The last attempt leaves out all definitions.
+/// Queries the catalog as JSON, even if other sessions have locked some of its objects.
+///
+/// Reading a definition needs a lock on the objects that it references, so the definitions in
+/// `left_out` are skipped. Each retry also skips those that are locked by then, and the last
+/// attempt skips all. `omits_built_ins` leaves out the built-in objects, which the caller has.
 async fn query_catalog_json(
     upstream: &mut UpstreamConnection,
     mut left_out: DefinitionOids,
     omits_built_ins: bool,
 ) -> Result<String, PostgresReadError> {
-    let mut tries = 0;
+    let mut failed_attempts = 0;
     loop {
-        let is_last_attempt = tries >= READ_ATTEMPTS_MAX;
+        let is_last_attempt = failed_attempts >= READ_ATTEMPTS_MAX;
+        // `None` omits every definition.
         let omitted = if is_last_attempt { None } else { Some(&left_out) };
         let mut query = catalog_query_without(omitted);
         if omits_built_ins {
@@ -79,9 +83,10 @@ async fn query_catalog_json(
             Err(PostgresReadError::Query(error))
                 if !is_last_attempt && error.connection_is_usable() =>
             {
-                tracing::debug!(%error, tries, "retrying the catalog query with fewer definitions");
+                tracing::debug!(%error, tries = failed_attempts, "retrying the catalog query with fewer definitions");
                 // After a statement timeout, go straight to the last attempt.
-                tries = if is_timeout(&error) { READ_ATTEMPTS_MAX } else { tries + 1 };
+                failed_attempts =
+                    if is_timeout(&error) { READ_ATTEMPTS_MAX } else { failed_attempts + 1 };
                 let locked = query_locked_definitions(upstream).await?;
                 left_out.extend(locked);
             }
@@ -220,20 +225,23 @@ impl PostgresCatalogSource {
             _ => None,
         };
 
+        // `self.unread` has the definitions that the previous read had to leave out.
         let previous_catalog = previous_view.map(|view| Arc::clone(&view.catalog));
         let reading = read_catalog(upstream, previous_catalog, &self.unread, built_ins).await?;
 
-        // E3: new code may copy masked values, and its analysis can take seconds. Masked sessions wait for
-        // that, as they do after this edge's own DDL.
+        // New stored code, such as a trigger, may copy masked values, and analyzing it can take
+        // seconds. Sessions with masks must wait for that, as they do after DDL through this edge
+        // (E3).
         let versions = &reading.catalog.implicit_code().versions;
         let has_new_code =
             previous_view.is_some_and(|view| view.catalog.implicit_code().versions != *versions);
         if has_new_code && self.observations.ddl.is_catalog_current() {
-            // Dropping the guard at once has the same effect as a DDL transaction that has ended.
+            // Taking and dropping this guard looks like a DDL transaction that has ended. That
+            // marks the catalog as outdated, which makes those sessions wait.
             drop(self.observations.ddl.mark_transaction_ending());
         }
 
-        // Bring the privileges and the samples up to date with the new catalog.
+        // Reread the roles' privileges, and sample the new catalog's tables for sensitive columns.
         self.grants = grants::read_privileges(upstream, &self.database).await?;
         self.unread = reading.omitted;
         let catalog = Arc::new(reading.catalog);

@@ -76,7 +76,9 @@ impl ServerCensus {
         }
     }
 
-    /// Queries the server and records the result, if a census is due.
+    /// Takes a census if one is due: writes to the audit log how many sessions the server has
+    /// counted, and how many connections this process has opened. A surplus on the server reveals
+    /// clients that bypass the edge. The server's login roles are recorded too.
     pub(super) async fn poll_if_due(
         &mut self,
         upstream: &mut UpstreamConnection,
@@ -89,8 +91,9 @@ impl ServerCensus {
         let database_key = server_database_key(&upstream.cancel_key.server, &self.database.dbname);
         let target = census_target(&self.database, &database_key);
 
-        // The server counts a session only after a delay. Drop old entries until the front of the
-        // history is the newest of our own counts that the server must already have caught up with.
+        // The server's statistics lag, so they are compared with an earlier count of ours. Add the
+        // current count to the history, and drop entries until the first is the newest one that is
+        // at least `STATISTICS_LAG_MAX` old.
         let counter = self.credentials.connection_counts.counter_for(&target.server);
         self.opened_history.push_back((now, counter.opened_lower_bound()));
         while let Some((counted_at, _)) = self.opened_history.get(1)
@@ -119,7 +122,7 @@ impl ServerCensus {
             is_last: false,
         };
 
-        // If the record is not accepted, the census stays due.
+        // `records` writes to the audit log. If it declines the record, the census stays due.
         let is_recorded = (self.ports.records)(RecordBody::ServerSessions(sessions));
         if is_recorded {
             self.last_polled = Some(now);
@@ -141,7 +144,8 @@ impl ServerCensus {
         record_census_end(&self.ports, &self.database, &self.credentials);
     }
 
-    /// Records the server's login roles in the audit log, if they have changed or a record is due.
+    /// Writes the server's login roles to the audit log, along with which of them the edge itself
+    /// uses. The other roles could connect without going through the edge.
     async fn record_login_roles(
         &mut self,
         upstream: &mut UpstreamConnection,
@@ -167,6 +171,7 @@ impl ServerCensus {
             None => String::new(),
         };
 
+        // The edge may also have logins with fewer privileges than the main one.
         let limited_logins =
             LoginKind::LIMITED.into_iter().filter_map(|kind| self.database.limited_login(kind));
         let roles = ServerRoles {

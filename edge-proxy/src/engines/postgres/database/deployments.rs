@@ -49,6 +49,11 @@ fn backend_pids_query(connections: &DeploymentConnections) -> String {
 
 #[async_trait::async_trait]
 impl DeploymentReader for PostgresDatabase {
+    /// Reads the database's objects, and samples of column values. Snapshots from before and after
+    /// a deployment are compared, to find the columns into which it copied sensitive data.
+    ///
+    /// `before` is the earlier snapshot, if this is the later one. `used` has the columns that the
+    /// deployment's statements have used.
     async fn read_snapshot(
         &self,
         before: Option<&DatabaseSnapshot>,

@@ -68,7 +68,9 @@ impl DryRuns {
         result
     }
 
-    /// Waits for a turn, and runs `request` for `principal`.
+    /// Performs a dry run for `principal`: executes a statement that awaits approval, counts the
+    /// rows that it changes, and rolls it back. A failure is returned as "not measured", with a
+    /// reason.
     pub(crate) async fn run(
         &self,
         target: ConnectTarget<'_>,
@@ -77,13 +79,15 @@ impl DryRuns {
         request: &DryRunRequest,
     ) -> DryRunResult {
         // The lock is held until the end, so that the dry runs of a database run one at a time.
-        let Ok(mut recent) = tokio::time::timeout(QUEUE_WAIT_MAX, self.recent.lock()).await else {
+        let Ok(mut recent_runs) = tokio::time::timeout(QUEUE_WAIT_MAX, self.recent.lock()).await
+        else {
             return DryRunResult::not_measured("too many dry runs are waiting for this database");
         };
 
-        // Each principal has a time budget within a sliding window.
-        recent.retain(|(_, ended, _)| ended.elapsed() < BUDGET_WINDOW);
-        let time_used: Duration = recent
+        // Each principal has a time budget within a sliding window. `recent_runs` has the
+        // principal, end time and duration of each run.
+        recent_runs.retain(|(_, ended, _)| ended.elapsed() < BUDGET_WINDOW);
+        let time_used: Duration = recent_runs
             .iter()
             .filter(|(requester, ..)| requester == principal)
             .map(|(.., duration)| *duration)
@@ -101,7 +105,7 @@ impl DryRuns {
                 open_internal_connection(target, &READER_CONNECT_LIMITS, STATEMENT_TIME_MAX)
                     .await?;
             let result = measure_impact(&mut upstream, principal, catalog, request).await;
-            // Closing would roll back too, but the locks must be gone before anybody is asked.
+            // Closing would roll back too, but the locks must be gone before approvers are asked.
             let _ = run_query(&mut upstream, "ROLLBACK").await;
             upstream.close().await;
             result
@@ -111,7 +115,7 @@ impl DryRuns {
             .unwrap_or(Err(PostgresReadError::Silent));
 
         // The time counts against the budget even if the run has failed.
-        recent.push_back((principal.clone(), Instant::now(), began.elapsed()));
+        recent_runs.push_back((principal.clone(), Instant::now(), began.elapsed()));
         result.unwrap_or_else(|error| DryRunResult::not_measured(failure_reason(&error)))
     }
 }
@@ -133,7 +137,8 @@ fn failure_reason(error: &PostgresReadError) -> String {
 }
 
 /// Executes the statement of `request` in a transaction, and counts the rows that it changes in
-/// each table. The caller must roll the transaction back.
+/// each table, so that approvers can see its impact. Returns "not measured", with a reason, if the
+/// statement should not be run. The caller must roll the transaction back.
 async fn measure_impact(
     upstream: &mut UpstreamConnection,
     principal: &PrincipalId,
@@ -142,7 +147,7 @@ async fn measure_impact(
 ) -> Result<DryRunResult, PostgresReadError> {
     let DryRunRequest { sql, bind, types, names, settings, obstacles, .. } = request;
 
-    // An obstacle's query returns rows if the statement must not be run as a dry run.
+    // An obstacle is a condition that rules out a dry run. Its query returns rows if it applies.
     for obstacle in obstacles {
         let rows = run_query(upstream, &obstacle.query).await?;
         if !rows.is_empty() {
@@ -190,6 +195,7 @@ async fn measure_impact(
     // EXPLAIN ANALYZE executes the statement, and discards the rows of RETURNING in the server.
     let execute = format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}");
     upstream.query_with_parameters(&execute, parameters).await?;
+    // Deferred constraints would run only at a commit, so they are run now.
     run_query(upstream, RUN_DEFERRED_CONSTRAINTS_SQL).await?;
 
     let after = read_row_counts(upstream, catalog).await?.ok_or(PostgresReadError::Shape)?;

@@ -103,9 +103,12 @@ pub(super) struct GrantKeeper {
 }
 
 impl GrantKeeper {
-    /// Corrects the privileges that differ from `state`. Returns `None` if that was already done.
+    /// Runs the GRANTs and REVOKEs ("repairs") that bring the edge's limited database roles in line
+    /// with the tables and sensitive columns in `state`. Returns `None` if there are no such roles,
+    /// or if an equivalent state already needed no repair.
     ///
-    /// An edge whose configuration may be outdated (`is_current` is false) only makes the first grants on a relation.
+    /// If `is_current` is false, this edge's configuration may be outdated. It then only makes the
+    /// first grants on a relation.
     pub(super) async fn repair_privileges(
         &mut self,
         target: ConnectTarget<'_>,
@@ -117,15 +120,20 @@ impl GrantKeeper {
             return None;
         }
 
+        // Compare the needed repairs with earlier attempts. `excess` has the dangerous privileges
+        // that an attempt has already failed to revoke.
         let needed = needed_privilege_repairs(state).await;
         self.update_earlier_attempts(&needed);
         let excess = self.find_unremoved_dangerous_privileges(&needed);
 
+        // A repair that was attempted recently waits for its cooldown to pass.
         let due: Repairs = needed
             .into_iter()
             .filter(|(kind, repair)| !self.is_cooling_down(*kind, repair))
             .filter(|(_, repair)| is_current || repair.is_new)
             .collect();
+
+        // Remember a state that leaves nothing to do, so that the next call can return at once.
         let is_settled = due.is_empty() && is_current;
         self.settled_state = if is_settled { Some(Arc::clone(state)) } else { None };
         if due.is_empty() {
@@ -190,15 +198,17 @@ impl GrantKeeper {
         self.settled_state.as_ref().is_some_and(|settled| settled.shares_cache_with(state))
     }
 
-    /// Runs each repair in a transaction of its own. Returns true if the server completed or
-    /// refused at least one. A repair that conflicted with another session does not count.
+    /// Runs each repair, which is a set of GRANTs and REVOKEs for one role and relation, in a
+    /// transaction of its own. Returns true if at least one counts as an attempt, because the
+    /// server completed or refused it. A repair that conflicted with another session does not
+    /// count.
     async fn run_privilege_repairs(
         &mut self,
         target: ConnectTarget<'_>,
         repairs: Repairs,
     ) -> Result<bool, PostgresReadError> {
         let mut upstream = open_read_only_connection(target).await?;
-        let mut has_run = false;
+        let mut has_attempted = false;
         for (kind, RelationRepair { oid, sql, .. }) in repairs {
             let transaction = format!("BEGIN READ WRITE; {sql} COMMIT");
             match run_query(&mut upstream, &transaction).await {
@@ -217,13 +227,14 @@ impl GrantKeeper {
                 Err(error) => return Err(error),
             }
 
-            // The attempt counts as successful only when a later check finds the privileges right.
-            has_run = true;
+            // Record the attempt, which starts a cooldown before the next one. It counts as
+            // successful only when a later check finds the privileges right.
+            has_attempted = true;
             let attempt = Attempt { sql, at: Instant::now(), has_succeeded: false };
             self.attempts.insert((kind, oid), attempt);
         }
 
         upstream.close().await;
-        Ok(has_run)
+        Ok(has_attempted)
     }
 }

@@ -89,6 +89,9 @@ fn start_pool(setup: &DatabaseSetup<'_>) -> Option<Arc<ConnectionPool>> {
 
 #[async_trait::async_trait]
 impl ServedDatabase for PostgresDatabase {
+    /// Builds and publishes the state with which sessions decide statements, from the configuration
+    /// `applied` and the catalog and detected sensitive columns in `view`. `configured` has the
+    /// column classifications from the configuration.
     fn install_state(
         &self,
         applied: &AppliedConfig,
@@ -103,7 +106,8 @@ impl ServedDatabase for PostgresDatabase {
         let overrides = self.override_bindings.lock().follow_renames(configured, &view.catalog);
         let mut known_columns = KnownColumns::new(&overrides, &view.findings);
 
-        // A renamed table keeps its classification until it is sampled again.
+        // A renamed table must keep its classification until it is sampled again. Renames are found
+        // by comparing with the last catalog in which every table was classified.
         let mut classified_catalog = self.classified.lock();
         if let Some(old_catalog) = classified_catalog.as_ref()
             && let Some(renamed) = known_columns.copy_to_renamed(old_catalog, &view.catalog)
@@ -121,6 +125,7 @@ impl ServedDatabase for PostgresDatabase {
             Arc::clone(&view.catalog),
             known_columns,
         );
+        // `excess` has the dangerous privileges of the limited roles that could not be revoked.
         let excess = self.roles.excess.lock().clone();
         state.roles = LimitedRoles { privileges: privileges.clone(), excess };
 

@@ -26,7 +26,7 @@ pub(crate) async fn connect(
     served: &DatabaseHandle,
     parameters: &[(String, String)],
 ) -> Result<(UpstreamConnection, SessionNames), ClientRefusal> {
-    // Log in with the login that the parameters select.
+    // The edge has a main login, and may have limited roles. The parameters say which to use.
     let login = requested_login(parameters);
     let target = served
         .connect_target_for_login(login)
@@ -35,7 +35,8 @@ pub(crate) async fn connect(
     let mut upstream =
         connected.map_err(|error| connect_error_refusal(served, login, parameters, error))?;
 
-    // A limited role is used only if it has no fault that would expose masked columns.
+    // A limited role is meant to be unable to read masked columns. So check that the server has
+    // really logged in as that role, and that the role has no fault that would expose them.
     if login != LoginKind::Main {
         check_session_user(served, login, target, &upstream.parameters)?;
         if let Some(fault) = query_first_role_fault(served, &mut upstream).await? {

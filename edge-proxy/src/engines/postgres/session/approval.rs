@@ -13,12 +13,15 @@ use crate::engines::postgres::upstream::QueryParameters;
 use crate::open_sessions::registry::EffectReply;
 
 impl PostgresTask {
-    /// Returns a future for the planner's estimate, if the statement waits for its approval.
+    /// Returns a future for the planner's estimate of the rows of a statement that is held for
+    /// approval. The estimate is made on a separate connection, with the session's role and search
+    /// path. The future yields `None` if that fails, or if no statement is waiting for this
+    /// approval.
     pub(super) fn estimate_held_statement(
         &mut self,
-        ask: &ApprovalSubmission,
+        submission: &ApprovalSubmission,
     ) -> BoxFuture<'static, Option<f64>> {
-        if ask.purpose != ApprovalPurpose::Waits {
+        if submission.purpose != ApprovalPurpose::Waits {
             return Box::pin(std::future::ready(None));
         }
 
@@ -26,10 +29,10 @@ impl PostgresTask {
         let database = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
         let login = self.session.gate_mut().login_kind();
-        let search_path = ask.binding.search_path.clone();
-        let principal = ask.binding.principal.clone();
-        let sql = String::from_utf8_lossy(&ask.forwarded_text).into_owned();
-        let bind = ask.binding.bind.clone();
+        let search_path = submission.binding.search_path.clone();
+        let principal = submission.binding.principal.clone();
+        let sql = String::from_utf8_lossy(&submission.forwarded_text).into_owned();
+        let bind = submission.binding.bind.clone();
 
         Box::pin(async move {
             let request = EstimateRequest {

@@ -14,15 +14,20 @@ use crate::supervision::CLOSE_AFTER_ERROR_DELAY;
 use crate::supervision::event_loop::execute_admission_event;
 
 impl PostgresTask {
-    /// Executes one effect that the session's protocol state machine has requested.
+    /// Executes one effect of the session's protocol state machine. That machine performs no I/O
+    /// itself, so it requests each action as an `Effect`.
     pub(super) fn execute_effect(&mut self, effect: Effect) {
         match effect {
+            // The audit log must be made durable up to the record `seq`.
             Effect::Sync(seq) => execute_admission_event(self, AdmissionEvent::Sync(seq)),
+            // The session needs a pooled connection, or one with another database login.
             Effect::Acquire => self.acquire_connection(),
             Effect::StopAcquiring => self.stop_waiting_for_connection(),
             Effect::ConnectMainLogin => self.connect_main_login(),
             Effect::ReturnToWriter => self.return_to_writer_role(),
+            // The rate limit delays the next statement.
             Effect::Wake { at, refused } => self.supervisor.schedule_rate_limit_wakeup(at, refused),
+            // The next four effects concern a statement that needs human approval.
             Effect::RequestApproval(ask) => {
                 execute_admission_event(self, AdmissionEvent::RequestApproval(ask))
             }
@@ -57,7 +62,8 @@ impl PostgresTask {
             }
             Effect::Redefined => self.ddl_guard = None,
             Effect::RefreshDatabase => self.supervisor.reload_catalog(&self.database),
-            // A COMMIT or ROLLBACK could not be recorded, so the transaction is still open.
+            // A COMMIT or ROLLBACK could not be audited, so the failed transaction is still open.
+            // The session is ended after a delay if that is still so.
             Effect::EndIfStillFailed => self.supervisor.send_event_after_delay(
                 CLOSE_AFTER_ERROR_DELAY,
                 SessionEvent::Reply(EffectReply::RollbackOverdue),

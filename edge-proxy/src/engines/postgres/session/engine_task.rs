@@ -136,6 +136,8 @@ impl EngineTask for PostgresTask {
         Poll::Ready(())
     }
 
+    /// Feeds the buffered input from the server and the client to the protocol state machine, and
+    /// executes the effects that it requests. Returns true if the session made any progress.
     #[inline]
     fn process_input(&mut self, now: Timestamp) -> bool {
         acquire_buffer(&mut self.outbox.to_client);
@@ -144,14 +146,16 @@ impl EngineTask for PostgresTask {
         // Progress on one side can unblock the other, so repeat until a pass does nothing.
         let mut was_active = false;
         loop {
-            let from_upstream = self.process_replies(now);
-            if from_upstream > 0 {
+            let server_bytes = self.process_replies(now);
+            if server_bytes > 0 {
+                // A reply may have ended a transaction. The pooled connection is then given up
+                // if other sessions are waiting for one.
                 self.release_if_contended();
             }
-            let from_client = self.process_requests(now);
+            let client_bytes = self.process_requests(now);
 
             let effects = std::mem::take(&mut self.outbox.effects);
-            let is_idle = effects.is_empty() && from_client == 0 && from_upstream == 0;
+            let is_idle = effects.is_empty() && client_bytes == 0 && server_bytes == 0;
             for effect in effects {
                 self.execute_effect(effect);
             }
@@ -161,8 +165,9 @@ impl EngineTask for PostgresTask {
             was_active = true;
         }
 
-        // Report a connection that has closed. A withheld result may contain the server's final
-        // error, so the server's close is not reported while there is one.
+        // Tell the state machine if a peer has closed its connection. A result that the edge is
+        // still holding back may contain the server's final error, so the server's close waits for
+        // it.
         let mut cx =
             StepContext { now, journal: &mut self.supervisor.journal, out: &mut self.outbox };
         let can_end = !self.session.is_withholding_result() && self.session.end_reason().is_none();

@@ -18,8 +18,10 @@ pub(super) enum FailedPeer {
     Upstream,
 }
 
-/// Writes queued output to both sides and reads their input. Returns `Ready` if a read completed or
-/// a connection failed.
+/// Writes queued output to the client and the server (`upstream`), and reads their input.
+/// `upstream` is `None` while a pooled session has no connection.
+///
+/// Returns `Ready(Ok(()))` if a read completed, and `Ready(Err(_))` with the side that failed.
 pub(super) fn poll_sockets(
     client: &mut BufferedPeer<ClientStream>,
     mut upstream: Option<&mut BufferedPeer<UpstreamStream>>,
@@ -31,7 +33,8 @@ pub(super) fn poll_sockets(
         return Poll::Ready(Err(FailedPeer::Client));
     }
     if let Some(upstream) = &mut upstream {
-        // Read batching applies to one reply, so it stops when a new request is sent.
+        // Read batching lets a large reply accumulate, so that it takes fewer reads. It applies to
+        // one reply, so it stops when a new request is sent.
         if !outbox.upstream_bytes_mut().is_empty() {
             upstream.stop_read_batching();
         }

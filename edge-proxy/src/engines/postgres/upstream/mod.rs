@@ -101,6 +101,9 @@ pub async fn connect(
 
 /// Tries the database's servers in order, and returns a connection to the first one that accepts
 /// the login and matches the database's `session_attrs`.
+///
+/// As in libpq's `target_session_attrs`, that setting asks for a kind of server, such as a primary
+/// or a standby. `startup` has the startup parameters.
 async fn connect_to_first_suitable_server(
     target: ConnectTarget<'_>,
     startup: &[(String, String)],
@@ -159,7 +162,8 @@ async fn connect_to_server(
     log_in_and_check_session_attrs(target, server, startup, SessionAttrs::Any, wait, used).await
 }
 
-/// Logs in to `server` within `wait`. Fails if the server is not of the kind that `attrs` asks for.
+/// Logs in to `server` within `wait`, with the parameters `startup`. Fails if the server is not of
+/// the kind that `attrs` asks for, such as a primary or a standby.
 async fn log_in_and_check_session_attrs(
     target: ConnectTarget<'_>,
     server: &ServerAddress,
@@ -174,7 +178,8 @@ async fn log_in_and_check_session_attrs(
     let database = &target.database.with_server(server);
     let target = ConnectTarget { database, ..target };
 
-    // A rotated secret may name another user than the configured one.
+    // Some secret stores rotate a password by alternating between two users, so the secret may name
+    // another user than the configured one.
     let alternate_user = used.prepare_login_attempt(target).await?;
     let upstream = match alternate_user {
         None => open_and_log_in(target, server, startup, wait, used).await?,

@@ -78,7 +78,8 @@ impl UpstreamConnection {
                 frames::read_frame(&mut self.stream, &mut self.leftover, MESSAGE_BYTES_MAX).await;
             let BackendFrame { tag, body } = match frame {
                 Ok(message) => message,
-                // A server that ends the session says why, and then closes.
+                // A server that ends the session first sends an ErrorResponse. That explains more
+                // than the read error, so it is preferred.
                 Err(error) => return Err(failure.unwrap_or_else(|| error.into())),
             };
 
@@ -101,6 +102,7 @@ impl UpstreamConnection {
                 }
                 // ErrorResponse
                 b'E' => failure = Some(QueryError::Server(parse_server_error(&body))),
+                // ParameterStatus
                 b'S' => self.store_parameter_status(&body),
                 // The server would now wait for COPY data, which the edge never sends.
                 b'G' | b'W' => {

@@ -54,17 +54,22 @@ impl SampleConnection for UpstreamConnection {
     }
 }
 
-/// Reads sample rows. Returns no rows if the server refuses; the table is then classified by column
-/// names and types alone. `live_rows` is the best known number of rows in the table.
+/// Reads rows of `relation`, from which its sensitive columns are detected. `live_rows` is the best
+/// known number of rows in the table.
+///
+/// The outcome is `Rows` if there are rows. Any other outcome says why there are none, and the
+/// table is then classified by column names and types alone.
 async fn read_sample(
     upstream: &mut UpstreamConnection,
     relation: &Relation,
     live_rows: u64,
     is_standby: bool,
 ) -> Result<(SampleOutcome, Vec<ResultRow>), PostgresReadError> {
+    // A large table is sampled across all its pages. For a small one, `tablesample` is `None`.
     let tablesample = tablesample_clause(relation, live_rows);
     let (outcome, mut rows) =
         query_sample_or_first_rows(upstream, relation, tablesample.as_deref()).await?;
+    // No rows do not always mean an empty table, because row-level security can hide them.
     if outcome == SampleOutcome::Empty {
         return Ok((empty_sample_outcome(relation, is_standby), rows));
     }
@@ -83,6 +88,7 @@ async fn read_sample(
         }
     }
 
+    // A column without values in the sample cannot be judged, so search for rows that have some.
     sample_empty_columns(upstream, relation, live_rows, &mut rows).await?;
     Ok((SampleOutcome::Rows, rows))
 }
@@ -153,7 +159,9 @@ pub(crate) fn empty_sample_outcome(relation: &Relation, is_standby: bool) -> Sam
     if relation.row_security || is_uncounted { SampleOutcome::Hidden } else { SampleOutcome::Empty }
 }
 
-/// Adds rows to a sample that have values for its empty columns, and NULL for the others.
+/// Searches a table for values of the columns that are empty in the sample `rows`, because a rarely
+/// used column can still hold sensitive data. The rows found are appended, with NULL in all other
+/// columns. `live_rows` is the best known number of rows in the table.
 async fn sample_empty_columns(
     upstream: &mut UpstreamConnection,
     relation: &Relation,
@@ -184,7 +192,7 @@ async fn sample_empty_columns(
 
     let extra_rows = match run_query(upstream, &sample_query(relation, &search)).await {
         Ok(extra_rows) => extra_rows,
-        // The columns stay empty, so the search is repeated after the next write.
+        // A failed search is not fatal. It is repeated after the next write to the table.
         Err(PostgresReadError::Query(error)) if error.connection_is_usable() => return Ok(()),
         Err(error) => return Err(error),
     };

@@ -337,8 +337,11 @@ impl ConnectionPool {
         }
     }
 
-    /// Waits in the queue for a permit, then returns an idle connection or opens a new one with
-    /// `connect`.
+    /// Lends out a connection for `key`, which identifies the principal and its startup parameters.
+    /// An idle connection is reused if possible. Otherwise `connect` opens a new one.
+    ///
+    /// Each lent connection needs one of the pool's limited permits. Fails with `Busy` if none
+    /// becomes free in time.
     pub async fn acquire<E, F: Future<Output = Result<(UpstreamConnection, SessionNames), E>>>(
         self: &Arc<Self>,
         key: &PoolKey,
@@ -352,7 +355,7 @@ impl ConnectionPool {
             return Err(AcquireError::Busy);
         }
 
-        // The permit is returned to the pool if this function fails or is cancelled.
+        // We now hold a permit. This guard returns it if the function fails or is cancelled.
         let permit = PoolPermit(self, key.held_permit_count());
         loop {
             match self.choose_reuse_or_connect(key) {
@@ -403,7 +406,10 @@ impl ConnectionPool {
         }
     }
 
-    /// Wraps a new connection for the pool, and caches its greeting under `key`.
+    /// Wraps a new connection for the pool. `slot` is its place among the pool's connections.
+    ///
+    /// Its greeting, which has the server's parameters and name resolution settings, is cached
+    /// under `key`, so that new sessions can log in without borrowing a connection.
     fn register_new_connection(
         &self,
         key: &PoolKey,
