@@ -145,7 +145,9 @@ fn prepare_data_directory(config: &ControlPlaneConfig) -> Result<(), StartError>
     Ok(writ_node::prepare_data_directory(&config.data_dir)?)
 }
 
-/// Starts a control plane node: its replicated log, its servers and its background tasks.
+/// Starts a control plane node: its Raft-replicated event log, its servers and its background
+/// tasks. `ports` supplies the dependencies that the caller provides, such as the clock and the
+/// source of randomness.
 async fn start_services(
     config: ControlPlaneConfig,
     ports: ControlPlanePorts,
@@ -160,8 +162,8 @@ async fn start_services(
     let address = listener.local_addr().map_err(listen_error)?;
     let (http, console) = crate::http::bind_all(&config).await?;
     let metrics = config.bind_metrics().await?;
-    let admission = NodeAdmission::new(&config.enrollment, config.kubernetes.as_ref());
-    let admission = admission.map_err(StartError::Enrollment)?;
+    let enrollment_rules = NodeAdmission::new(&config.enrollment, config.kubernetes.as_ref());
+    let enrollment_rules = enrollment_rules.map_err(StartError::Enrollment)?;
 
     // Load this node's log, keys and identity from the data directory.
     let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
@@ -173,18 +175,19 @@ async fn start_services(
     let connector = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity };
 
     // Start Raft on its own threads, and create the initial state of a new cluster.
-    let threads = RaftRuntime::new()?;
+    let raft_runtime = RaftRuntime::new()?;
     let advertised = config.advertised_address(address);
     let start_raft =
         raft::start(Arc::clone(&store), connector.clone(), advertised, config.election_timeout);
-    let node = threads.run(start_raft).await?;
+    let node = raft_runtime.run(start_raft).await?;
     let raft = node.raft.clone();
+    // Startup did not verify the events up to this one, so a background task does that below.
     let last_unverified = node.last_unverified;
     let leader = Arc::new(LeaderHandle::start(node, ports.clock.clone(), ports.check_policies));
     let (ca_file, admin_token_file) = bootstrap(&config, &keys, &ids, &leader).await?;
 
     // Start the servers and the background tasks, which share these components.
-    let parts = AppComponents {
+    let components = AppComponents {
         local: Arc::new(config.local_settings()),
         fleet: Arc::default(),
         config,
@@ -198,18 +201,19 @@ async fn start_services(
         tasks: TaskTracker::new(),
         shipping: watch::Sender::new(ShippingStatus::default()),
     };
-    let admin_service = parts.start_grpc_and_http_servers(listener, http, admission, &ca_file)?;
+    let grpc_services =
+        components.start_grpc_and_http_servers(listener, http, enrollment_rules, &ca_file)?;
     if let Some(console) = console {
-        let backend = parts.console_backend(admin_service, address, &ca_file);
-        parts.serve_http(console, (ports.console)(backend));
+        let backend = components.console_backend(grpc_services, address, &ca_file);
+        components.serve_http(console, (ports.console)(backend));
     }
-    parts.spawn_background_tasks();
-    parts.publish_metrics_and_ca(metrics);
-    parts.spawn_key_rotation_tasks(ca_file.clone());
-    parts.spawn_log_verification(last_unverified);
+    components.spawn_background_tasks();
+    components.publish_metrics_and_ca(metrics);
+    components.spawn_key_rotation_tasks(ca_file.clone());
+    components.spawn_log_verification(last_unverified);
     tracing::info!(%address, "the control plane is serving requests");
 
-    let AppComponents { store, stop, tasks, .. } = parts;
+    let AppComponents { store, stop, tasks, .. } = components;
     let closed = store.watch_closed();
 
     Ok(RunningControlPlane {
@@ -220,7 +224,7 @@ async fn start_services(
         closed,
         stop,
         tasks,
-        _threads: threads,
+        _threads: raft_runtime,
     })
 }
 

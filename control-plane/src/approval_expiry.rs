@@ -10,29 +10,32 @@ use crate::leader::LeaderHandle;
 /// Maximum time to sleep before the clock is read again.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// Expires approvals when they are due (C4). Runs until the state is no longer published.
+/// Background task that expires each approval request when its deadline is reached (C4).
+///
+/// An expiry is an event in the replicated log, so this task submits a command for it. The task
+/// ends when the channel that publishes the state is closed.
 pub(crate) async fn expire_when_due(leader: Arc<LeaderHandle>) {
-    let mut state = leader.watch_state();
-    let mut last_seen = Arc::clone(&state.borrow());
-    let mut next_expiry = last_seen.next_approval_expiry();
+    let mut state_updates = leader.watch_state();
+    let mut previous_state = Arc::clone(&state_updates.borrow());
+    let mut next_expiry = previous_state.next_approval_expiry();
 
     loop {
         // Only the leader can submit the expiry.
         leader.wait_until_leader().await;
 
-        let newest = Arc::clone(&state.borrow_and_update());
+        let current_state = Arc::clone(&state_updates.borrow_and_update());
         // Search for the next expiry only if the approvals changed. Most events are about something
         // else, and there may be thousands of approvals.
-        if !newest.approvals.ptr_eq(&last_seen.approvals) {
-            next_expiry = newest.next_approval_expiry();
+        if !current_state.approvals.ptr_eq(&previous_state.approvals) {
+            next_expiry = current_state.next_approval_expiry();
         }
-        last_seen = newest;
+        previous_state = current_state;
 
         let now = leader.log_time();
         match next_expiry {
             // Nothing can expire until the state changes.
             None => {
-                if state.changed().await.is_err() {
+                if state_updates.changed().await.is_err() {
                     return;
                 }
             }
@@ -50,7 +53,7 @@ pub(crate) async fn expire_when_due(leader: Arc<LeaderHandle>) {
                 let wait = Duration::from_micros(micros).min(CHECK_INTERVAL_MAX);
                 tokio::select! {
                     () = tokio::time::sleep(wait) => {}
-                    changed = state.changed() => if changed.is_err() { return },
+                    changed = state_updates.changed() => if changed.is_err() { return },
                 }
             }
         }

@@ -54,8 +54,9 @@ impl DeploymentLeases {
 
     /// Returns the open deployments that must be ended, each with the reason.
     ///
-    /// A deployment is open while it runs or still waits to start. Its client must keep renewing a
-    /// lease during that time.
+    /// A deployment is an approved schema migration that `writ migrate` runs. It is open while it
+    /// runs or waits to start. During that time the client keeps renewing a lease to show that it
+    /// is alive. `self.0` maps each deployment to the time of its last renewal.
     fn overdue_deployments(
         &self,
         state: &ControlState,
@@ -76,6 +77,8 @@ impl DeploymentLeases {
                 continue;
             }
 
+            // `run` is set once the deployment has started. It then also has a time limit and a
+            // token.
             let reason = match &approval.run {
                 Some(run) if run.until <= now => "it reached its time limit",
                 Some(_) if active_deployment_delegation(state, approval, now).is_none() => {

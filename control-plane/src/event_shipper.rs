@@ -161,29 +161,30 @@ impl EventShipper {
         }
     }
 
-    /// Connects to the lake, and ships events in batches as the log grows. Returns only on an
-    /// error.
+    /// Connects to the lake (the audit store), and sends it the log's events in batches as the log
+    /// grows. Each batch must be acknowledged before the next is sent. Returns only on an error.
     async fn connect_and_ship(&mut self) -> Result<(), String> {
         let channel = self.connector.lake_channel(&self.lake).await?;
-        let mut heads = ControlLogServiceClient::new(channel.clone());
+        let mut head_client = ControlLogServiceClient::new(channel.clone());
         let mut lake = IngestServiceClient::new(channel);
         self.find_lake_stream_to_resume(&mut lake).await?;
 
-        // The response to `ship_call` is the stream of acknowledgements. The lake may send that
-        // response before or after the first batch.
+        // `ship_call` is a bidirectional gRPC call: batches go out, and its response is the stream
+        // of acknowledgements. The lake may respond before or after the first batch, so `acks` is
+        // set in whichever of the two places below sees the response first.
         let (batches, outgoing) = mpsc::channel(1);
         let ship_call = lake.ship(ReceiverStream::new(outgoing));
-        let mut state = self.leader.watch_state();
+        let mut state_updates = self.leader.watch_state();
         let mut acks = None;
         tokio::pin!(ship_call);
 
         loop {
-            let last_applied = state.borrow_and_update().last;
+            let last_applied = state_updates.borrow_and_update().last;
             let events = self.read_next_batch(last_applied).map_err(|error| error.to_string())?;
             let Some(last_event) = events.last() else {
                 // Nothing is left to ship. Wait for new events, or for the lake's response.
                 tokio::select! {
-                    changed = state.changed() => changed.map_err(|error| error.to_string())?,
+                    changed = state_updates.changed() => changed.map_err(|error| error.to_string())?,
                     answer = &mut ship_call, if acks.is_none() => {
                         let response = answer.map_err(|error| error.message().to_owned())?;
                         acks = Some(response.into_inner());
@@ -195,6 +196,7 @@ impl EventShipper {
             let (batch, chain_after_batch) = self.frame_batch(&events);
             batches.send(batch).await.map_err(|_| "the lake closed the stream".to_owned())?;
 
+            // The lake has a batch now, so it must respond in time if it has not done so yet.
             if acks.is_none() {
                 let answer = tokio::time::timeout(COMMIT_TIMEOUT, &mut ship_call).await;
                 let answer = answer.map_err(|_| "the lake does not answer".to_owned())?;
@@ -202,9 +204,11 @@ impl EventShipper {
                 acks = Some(response.into_inner());
             }
 
+            // `acks` is always set here. Once the batch is acknowledged, sign its last event's
+            // position, with which a restore can later prove that the events are authentic.
             let Some(acks) = &mut acks else { continue };
             self.advance_when_acknowledged(acks, chain_after_batch).await?;
-            self.store_signed_head(&mut heads, last_event).await?;
+            self.store_signed_head(&mut head_client, last_event).await?;
         }
     }
 
@@ -272,32 +276,36 @@ impl EventShipper {
         self.shipping.send_replace(ShippingStatus { last_shipped, error: String::new() });
     }
 
-    /// Finds the lake stream that this log continues.
+    /// Moves the cursor to the point at which this log continues in the lake (the audit store).
     ///
-    /// If the lake has events under this control plane's name that are not from this log, the log
-    /// was replaced by another copy, such as a backup. This whole log is then recorded in a new
-    /// stream, and the divergence is recorded in the log (L1). A copy that ran temporarily is
-    /// detected by the stream that it left behind.
+    /// The lake has numbered streams of events under this control plane's name. A stream is
+    /// "foreign" if another copy of the log wrote it, as happens when the log is restored from a
+    /// backup. This log then uses the next matching or empty stream, and the divergence is reported
+    /// (L1). Fails if all streams are foreign.
     async fn find_lake_stream_to_resume(
         &mut self,
         lake: &mut LakeIngestClient,
     ) -> Result<(), String> {
         let base_name = base_stream_name(self.connector.identity.founder_id);
 
-        // Try the streams in order until one matches this log.
+        // Try the streams in order until one is empty or matches this log, and remember the last
+        // foreign one.
         let mut own_number = None;
         let mut foreign_stream = None;
         for number in 1..=STREAMS_MAX {
             let source = stream_name(&base_name, number);
             let end = query_stream_end(lake, &source).await?;
-            if self.seek_to_lake_position(&source, &end).map_err(|error| error.to_string())? {
+            let is_ours =
+                self.seek_to_lake_position(&source, &end).map_err(|error| error.to_string())?;
+            if is_ours {
                 own_number = Some(number);
                 break;
             }
             foreign_stream = Some((source, end.seq));
         }
 
-        // The stream after ours is empty, unless another copy of the log wrote to it.
+        // A copy of the log that ran temporarily has left its events in the stream after ours,
+        // which is otherwise empty.
         if let Some(number) = own_number
             && number < STREAMS_MAX
         {
@@ -338,8 +346,11 @@ impl EventShipper {
         Ok(())
     }
 
-    /// Moves the cursor to `lake_position`, the end of the lake's stream `source`. Returns false if
-    /// that stream belongs to a different log.
+    /// Tests whether the stream `source` in the lake (the audit store) holds a prefix of this log.
+    /// If so, moves the cursor to the stream's end and returns true. Otherwise returns false.
+    ///
+    /// `lake_position` gives the stream's number of events and the hash chained over all of them.
+    /// The test computes the same hash from the local events.
     fn seek_to_lake_position(
         &mut self,
         source: &str,
@@ -359,8 +370,8 @@ impl EventShipper {
                 ShippingCursor { source: source.to_owned(), chain: ChainState::default() };
         }
 
-        // Recompute the chain from the local events, up to the lake's position. Framing a record
-        // advances the chain.
+        // Hash the local events up to the lake's position. `frame_record` encodes an event as it is
+        // sent, and is called here only because that advances `local_chain`.
         let local_chain = &mut self.cursor.chain;
         while local_chain.seq < *seq {
             let next = EventSeq(local_chain.seq.saturating_add(1));

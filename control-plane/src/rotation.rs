@@ -64,8 +64,10 @@ pub(crate) struct KeyRotator {
 }
 
 impl KeyRotator {
-    /// Stages and activates new keys. Without `overlap`, the previous keys stay trusted until every
-    /// token has expired.
+    /// Rotates the cluster's keys: generates new ones, distributes them, and activates them.
+    ///
+    /// `overlap` is how long the previous keys stay trusted afterwards. By default, that is until
+    /// every token has expired.
     pub(crate) async fn rotate(
         &self,
         by: ActorName,
@@ -85,8 +87,10 @@ impl KeyRotator {
             overlap: overlap.unwrap_or_else(default_overlap),
         };
 
-        // A repeated request receives the results of its earlier attempts first, in order. That is
-        // routine: the activation closes the connection on which a follower forwarded the request.
+        // This call may be a retry, because the activation closes the connection on which a
+        // follower forwarded it. In a retry, each `submit` first returns the stored outcome of the
+        // next command of the earlier attempts. Keep submitting until the outcome is about the keys
+        // generated above, or shows that the rotation is already complete.
         let staged = loop {
             let outcome = self.submit(by.clone(), stage.clone()).await?;
             match outcome.events.last() {

@@ -110,7 +110,9 @@ fn session_ended_error() -> PageError {
     PageError::new(StatusCode::UNAUTHORIZED, "Signed out", message)
 }
 
-/// Gives the handler a [`SignedInUser`], or sends the browser to the sign-in page.
+/// Middleware for the console's pages that need a login. It passes the [`SignedInUser`] to the
+/// handler, or redirects the browser to the sign-in page. It then renders the handler's result
+/// inside the common page layout.
 pub(crate) async fn require_signed_in_user(
     State(console): State<Arc<Console>>,
     mut request: Request,
@@ -140,7 +142,8 @@ pub(crate) async fn require_signed_in_user(
         response = PageError::new(response.status(), "Invalid request", message).into_response();
     }
 
-    // A handler returns only the content of a page. The layout is added here.
+    // A handler returns its content as a `Page` in the response's extensions, not in the body. The
+    // body is built from it here.
     if let Some(page) = response.extensions_mut().remove::<Page>() {
         let html = layout::render_signed_in(&page, &user, &path).await;
         *response.body_mut() = html.into_string().into();

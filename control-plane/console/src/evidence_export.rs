@@ -128,30 +128,37 @@ pub(crate) struct EvidenceExport {
 }
 
 impl EvidenceExport {
-    /// Starts an export as `user`. It replaces the session's previous export.
+    /// Starts exporting an evidence pack (audit records and compliance reports) for `user`. The
+    /// export runs the `writ` command in a background task, and publishes its result in `outcome`.
+    ///
+    /// A browser session has at most one export, so this one replaces and stops the previous one.
     pub(crate) async fn start(user: &SignedInUser, options: PackOptions) -> PageResult<Arc<Self>> {
-        // The command makes its own connection to the lake, so only the address and token are kept.
+        // The command makes its own connection to the lake (the audit log's server) as this user,
+        // so only the address and the token of this login are kept.
         let (address, login) =
             user.log_in_to_lake().await.map(|(lake, login)| (lake.address, login))?;
         let console = Arc::clone(&user.console);
         let started_at = Moment::from_micros(user.now());
         let url = lake_url(&address, &user.principal.id, &login.token, &console.settings.ca_file);
 
-        // By default, the period ends at the latest time up to which the edges have reported.
-        let end = match options.to {
-            Some(end) => end,
+        // By default, the period ends at the latest time up to which all running edges (Writ's
+        // proxies) have reported. A later end would make healthy edges look late.
+        let period_end = match options.to {
+            Some(period_end) => period_end,
             None => latest_counter_coverage_time(user, options.from, started_at).await?,
         };
-        let mut command = options.export_command(&console.settings.program, end);
+        let mut command = options.export_command(&console.settings.program, period_end);
         command.env_clear().env("WRIT_LAKE_URL", url.unwrap_or_default());
-        let name = options.pack_name(end);
+        let pack_name = options.pack_name(period_end);
 
-        let (sender, outcome) = watch::channel(None);
+        // The session will own this export and its task. The task's reference back to the session
+        // is weak, so that it does not keep the session alive.
+        let (outcome_sender, outcome) = watch::channel(None);
         let session: Weak<BrowserSession> = Arc::downgrade(&user.session);
         let task = tokio::spawn(async move {
             // The permit limits the number of exports that run at once.
             let permit = console.exports.acquire().await;
-            let export = run_export_command(command, &console.settings.export_dir, name);
+            let export = run_export_command(command, &console.settings.export_dir, pack_name);
             let finished = tokio::time::timeout(EXPORT_TIMEOUT, export).await;
             drop(permit);
 
@@ -160,7 +167,7 @@ impl EvidenceExport {
                 Ok(Err(error)) => Err(error.to_string()),
                 Err(_) => Err("the export took more than 10 minutes".to_owned()),
             };
-            sender.send_replace(Some(result));
+            outcome_sender.send_replace(Some(result));
 
             // The pack can be downloaded for a while, and is then discarded. A later export would
             // have stopped this task, so the session's export is this one.
@@ -172,7 +179,7 @@ impl EvidenceExport {
         // The export owns its task, so dropping the export stops the command.
         let id = user.console.random_secret();
         let _task = AbortOnDropHandle::new(task);
-        let export = Arc::new(Self { id, options, started_at, end, outcome, _task });
+        let export = Arc::new(Self { id, options, started_at, end: period_end, outcome, _task });
         *user.session.export.lock() = Some(Arc::clone(&export));
         Ok(export)
     }

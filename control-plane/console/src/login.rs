@@ -224,17 +224,22 @@ pub(crate) async fn redirect_to_provider(
     Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&login.url)).into_response())
 }
 
-/// Receives the provider's redirect, after a sign-in or a fresh login for a vote.
+/// Handles the browser's return from the identity provider. This ends one of two flows: a step-up,
+/// in which a signed-in user logs in again to confirm a sensitive action, or an ordinary sign-in.
+///
+/// `query.state` is the OAuth `state` value, which identifies the login that was started.
 pub(crate) async fn handle_callback(
     State(console): State<Arc<Console>>,
     headers: HeaderMap,
     Query(query): Query<LoginQuery>,
 ) -> PageResult<Response> {
-    // The redirect may belong to a fresh login that the current session is waiting for.
+    // If the session is waiting for this very login, it is a step-up.
     if let Some(session) = console.session_from_cookie(&headers) {
-        let pending = session.step_up.lock().take_if(|pending| pending.login.state == query.state);
-        if let Some(pending) = pending {
-            // C6: the thief of a session must not get its owner to complete the thief's action.
+        let matching_step_up =
+            session.step_up.lock().take_if(|pending| pending.login.state == query.state);
+        if let Some(pending) = matching_step_up {
+            // Somebody who has stolen the session could start an action, and trick the owner into
+            // doing the login. The step-up cookie proves that this browser started the action (C6).
             if console.read_cookie(&headers, STEP_UP_COOKIE) != Some(&pending.step_up_cookie) {
                 return Err(PageError::forbidden(
                     "This login was started in another browser, so nothing was approved or issued. If you did not start it, sign out and tell an administrator.",
@@ -244,7 +249,8 @@ pub(crate) async fn handle_callback(
         }
     }
 
-    // Otherwise it ends a sign-in. The login cookie proves that this browser started it.
+    // Otherwise it is a sign-in. The browser that started it received a cookie with four fields, so
+    // a missing cookie or another `state` means that it was started elsewhere.
     let cookie_name = login_cookie_name(&query.state);
     let login_cookie = console.read_cookie(&headers, &cookie_name).unwrap_or_default();
     let fields: Vec<&str> = login_cookie.split('.').collect();
@@ -308,8 +314,11 @@ pub(crate) async fn start_step_up_login(
     Ok((headers, Page::new("Confirm that it is you", content)).into_response())
 }
 
-/// Carries out the action with the token of the fresh login. The session does not keep that token,
-/// so a stolen cookie gains nothing from it.
+/// Completes a step-up, in which a signed-in user logs in at the identity provider again to confirm
+/// a sensitive `action`. `query` is the provider's redirect.
+///
+/// The action is carried out with the token of that fresh login. The session does not keep the
+/// token, so a stolen session cookie gains nothing from it.
 async fn finish_step_up(
     console: &Arc<Console>,
     headers: &HeaderMap,
@@ -345,6 +354,8 @@ async fn finish_step_up(
             (code.map(IssuedSecret::SlackCode), "/slack".to_owned())
         }
     };
+
+    // No secret is issued if the control plane does not consider the login recent enough.
     let Some(secret) = secret else {
         return Err(PageError::forbidden(
             "Your identity provider did not report a recent login, so nothing was issued.",

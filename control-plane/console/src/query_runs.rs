@@ -162,8 +162,8 @@ fn request_stream(
     stream::iter([first]).chain(cancel)
 }
 
-/// Asks an edge for the tables and templates that the user may use, filtered by `search`.
-/// `address` is the browser's address.
+/// Asks an edge (Writ's proxy) for the tables and templates of `database` that the user may use,
+/// filtered by `search`. `address` is the browser's address.
 pub(crate) async fn load_schema(
     user: &SignedInUser,
     database: &DatabaseRef,
@@ -173,12 +173,15 @@ pub(crate) async fn load_schema(
     let work = Work::Schema(v1::QuerySchemaSearch { text: search.to_owned() });
     let request = query_request(&user.console, database, address, work);
 
-    // The request stream stays open until the token is cancelled. The guard cancels it on return.
-    let ended = CancellationToken::new();
+    // The call is a bidirectional stream, whose sending side stays open until `end_of_call` is
+    // cancelled. The guard cancels it when this function returns.
+    let end_of_call = CancellationToken::new();
     let mut client = user.console_client();
-    let _end_call = ended.clone().drop_guard();
+    let _end_call = end_of_call.clone().drop_guard();
+
+    // The first update is the complete answer.
     let first_update = async {
-        let requests = request_stream(request, ended);
+        let requests = request_stream(request, end_of_call);
         let mut updates = client.run_query(requests).await?.into_inner();
         updates.message().await
     };
@@ -230,8 +233,11 @@ fn run_key(nonce: &str, database: &DatabaseRef, statement: &v1::QueryStatement) 
     digest.finish().first_chunk().copied().unwrap_or_default()
 }
 
-/// Starts `work` in the background, adds it to the session's history, and returns the run's id.
-/// `statement` is the form in which the history shows `work`, and `nonce` identifies the web form.
+/// Starts a run of `work` (a statement or an approved script) for the query page, and returns the
+/// run's ID. The run continues in the background, and is added to the browser session's history.
+///
+/// `statement` is how the history shows `work`, `nonce` identifies the submitted web form, and
+/// `address` is the browser's address.
 fn start_work(
     user: &SignedInUser,
     nonce: &str,
@@ -251,6 +257,7 @@ fn start_work(
         return Ok(run_id);
     }
 
+    // The task publishes its progress in `state`. Cancelling `cancelled` stops the statement.
     let state = watch::Sender::default();
     let cancelled = CancellationToken::new();
     let script = match &work {
@@ -260,8 +267,8 @@ fn start_work(
     let request = query_request(&user.console, &database, address, work);
     let requests = request_stream(request, cancelled.clone());
 
-    // The task gets copies of what it needs. It has no reference to the session, so that it ends
-    // with the session.
+    // The session owns the task through its history, and dropping the session aborts it. The task
+    // must therefore not refer to the session, and gets copies of what it needs.
     let mut client = user.console_client();
     let clock = Arc::clone(&user.console.ports.clock);
     let publisher = OutcomePublisher {
@@ -270,9 +277,10 @@ fn start_work(
         principal: user.principal.id.clone(),
         is_export: statement.is_export,
     };
-    let ended = cancelled.clone();
+    let cancel_on_exit = cancelled.clone();
     let task = tokio::spawn(async move {
-        let _end_call = ended.drop_guard();
+        // The call is closed however the task ends, even if it is aborted.
+        let _end_call = cancel_on_exit.drop_guard();
         let mut steps = Vec::new();
         let call = client.run_query(requests).await;
         let outcome = follow_updates(call, &publisher.state, &mut steps).await;
@@ -371,7 +379,10 @@ struct OutcomePublisher {
 }
 
 impl OutcomePublisher {
-    /// Publishes the outcome of a run that ended at `now`. The returned values are kept only if
+    /// Makes the outcome of a query that ended at `now` visible to the page. `steps` has the
+    /// results of a script's statements, and is empty for a single statement.
+    ///
+    /// The console limits the memory that holds results. The returned values are kept only if
     /// memory can be reserved for them.
     fn publish(
         &self,
@@ -379,7 +390,8 @@ impl OutcomePublisher {
         mut outcome: Result<v1::QueryResult, v1::QueryError>,
         steps: Vec<v1::ScriptStep>,
     ) {
-        // A script's values are in its steps, even if it failed. A statement's are in its result.
+        // A script's values are in its steps, even if it failed. A statement's values are moved out
+        // of its result, so that `outcome` is stored without them.
         let (row_count, data_and_size) = if !steps.is_empty() {
             (steps.len(), Some(steps_with_size(steps)))
         } else if let Ok(result) = &mut outcome {

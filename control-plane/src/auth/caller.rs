@@ -68,11 +68,12 @@ impl Caller {
         Self::authenticate(&metadata, state, leader)
     }
 
-    /// Authenticates the bearer token of a call. Unlike [`Self::authenticate`], this also accepts a
-    /// delegation's token, whose audience is an edge.
+    /// Authenticates the bearer token of a call.
     ///
-    /// C6: an edge could replay that token, so the call must reveal nothing that the edge does not
-    /// know.
+    /// A token names its audience, the server that may accept it. Unlike [`Self::authenticate`],
+    /// this also accepts a token for an edge proxy if it belongs to a delegation, in which an agent
+    /// acts for a person. An edge could replay that token, so the call must reveal nothing that the
+    /// edge does not know (C6).
     pub(super) fn authenticate_any_token(
         metadata: &MetadataMap,
         state: &ControlState,
@@ -84,21 +85,20 @@ impl Caller {
             verifier.verify_cached(text, expected, leader.now(), leader.signature_cache())
         };
 
-        let mut verified = verify(&Audience::ControlPlane);
-
-        // A token for an edge is verified again with that audience. If it is valid but acts for no
-        // person, it keeps the first error, which is about its audience.
-        let first_attempt = verified.clone();
-        if let Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) = &first_attempt {
-            let for_edge = verify(edge);
-            let acts_for_nobody = match &for_edge {
-                Ok(token) => token.delegation().and_then(Delegation::acts_for).is_none(),
-                Err(_) => false,
-            };
-            if !acts_for_nobody {
-                verified = for_edge;
+        let for_control_plane = verify(&Audience::ControlPlane);
+        let verified = match &for_control_plane {
+            // The token is meant for an edge, so verify it again with that audience.
+            Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) => {
+                let for_edge = verify(edge);
+                let acts_for_nobody = match &for_edge {
+                    Ok(token) => token.delegation().and_then(Delegation::acts_for).is_none(),
+                    Err(_) => false,
+                };
+                // An ordinary edge token is refused with the error about its audience.
+                if acts_for_nobody { for_control_plane.clone() } else { for_edge }
             }
-        }
+            _ => for_control_plane.clone(),
+        };
 
         let token = verified.map_err(|error| Status::unauthenticated(error.to_string()))?;
         let key_id =

@@ -19,17 +19,18 @@ const COUNTERS_MAX: usize = 65_536;
 pub(crate) struct LoginCallLimit(Mutex<HashMap<(IpAddr, &'static str), Instant>>);
 
 impl LoginCallLimit {
-    /// Counts a call if it is a login call. Fails if the client has made too many.
+    /// Counts a login call from `client`, and fails if the client's network has made too many.
     ///
-    /// Each network has a token bucket for each method. A bucket is stored as the time at which it
-    /// is full again.
+    /// Each network has a token bucket for each method. A bucket holds `BURST` calls and regains
+    /// one in each `interval`. It is stored as `full_at`, the time at which it is full again.
     pub(crate) fn check_rate_limit(
         &self,
         operation: &Operation,
         client: IpAddr,
         now: Instant,
     ) -> Result<(), Status> {
-        // A bucket regains one call in each interval. Other kinds of call are not limited.
+        // Login calls are those that need no credential or carry it in the message. Other calls are
+        // not limited.
         let interval = match (operation.service, operation.credential) {
             ("AdminService", Credential::Public) => Duration::from_millis(500),
             ("AdminService", Credential::InMessage) => Duration::from_millis(50),
@@ -37,22 +38,22 @@ impl LoginCallLimit {
         };
 
         let network = match client.to_canonical() {
-            // All addresses of a /64 network share one counter.
+            // One IPv6 client can use many addresses, so a whole /64 network shares one bucket.
             IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),
             address @ IpAddr::V4(_) => address,
         };
 
         // When there are too many buckets, forget the half that is closest to full.
-        let mut counters = self.0.lock();
-        if counters.len() >= COUNTERS_MAX {
-            let mut times: Vec<_> = counters.values().copied().collect();
+        let mut buckets = self.0.lock();
+        if buckets.len() >= COUNTERS_MAX {
+            let mut times: Vec<_> = buckets.values().copied().collect();
             let (_, &mut median, _) = times.select_nth_unstable(COUNTERS_MAX / 2);
-            counters.retain(|_, full_at| *full_at > median);
+            buckets.retain(|_, full_at| *full_at > median);
         }
 
         // Each call postpones `full_at` by one interval. The bucket is empty once that time is
         // `BURST` intervals away.
-        let full_at = counters.entry((network, operation.method)).or_insert(now);
+        let full_at = buckets.entry((network, operation.method)).or_insert(now);
         if *full_at >= now + interval * BURST {
             return Err(Status::resource_exhausted(format!(
                 "too many login requests from {client}; try again in a few seconds"

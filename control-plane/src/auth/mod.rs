@@ -170,7 +170,8 @@ impl Authenticator {
     /// [`Self::authenticate`].
     ///
     /// Only administrators and authenticated machines may send a request of the operation's full
-    /// size.
+    /// size. Everyone else gets the small limit. An error means that the request is refused at
+    /// once.
     pub(crate) fn request_size_limit(
         &self,
         operation: &Operation,
@@ -188,9 +189,9 @@ impl Authenticator {
             ) => true,
             Ok(RequestSender::Anonymous) => false,
             Err(refusal) => {
-                // The leader refuses a bad token now, because an expired token would otherwise be
-                // reported as a message that is too large. A follower refuses nobody, because it
-                // may not yet know a principal that the leader knows.
+                // With the small limit, a large request with an expired token would be reported as
+                // too large. The Raft leader therefore reports the bad token now. A follower does
+                // not, because its state may still lack a principal that the leader knows.
                 let needs_token = operation.credential == Credential::Token;
                 if needs_token && self.leader.cluster_view().borrow().is_leader() {
                     return Err(refusal);

@@ -186,44 +186,55 @@ fn decode_next_event(end: LogEnd, record: &v1::FramedRecord) -> Option<(String, 
     Some((stored, LogEnd { links, epoch }))
 }
 
-/// Appends the lake's later events of this log to `store`, which ends at `end`.
+/// Completes a log that was restored from a backup, by appending the later events from the lake
+/// (the audit store). The log in `store` currently ends at `end`.
 ///
-/// An event is appended only if a log head that this control plane signed proves it. Returns the
-/// range that could not be proven, if any. Fails if the lake does not return the events, or does
-/// not return the newest ones.
+/// The lake keeps one numbered stream for each copy of the log that has written to it. An event is
+/// "proven" if it is covered by a log head (a position and hash) that this control plane signed.
+/// Only proven events are appended, and only from one stream.
+///
+/// Returns the range of events that the lake has but that are not proven, or `None` if there are
+/// none. Fails if the lake cannot be read, or if an older stream is used although a newer one
+/// continues the log without proof.
 pub(super) async fn recover_events(
     store: &RaftStore,
     end: LogEnd,
-    nodes: &PeerConnector,
+    connector: &PeerConnector,
     lake: &LakeEndpoint,
 ) -> Result<Option<UnprovenEvents>, String> {
-    let channel = nodes.lake_channel(&lake.address).await?;
-    let mut streams = IngestServiceClient::new(channel.clone());
-    let mut logs =
+    let channel = connector.lake_channel(&lake.address).await?;
+    let mut ingest_client = IngestServiceClient::new(channel.clone());
+    let mut log_client =
         ControlLogServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
 
     let base_name = event_shipper::base_stream_name(lake.node_id);
     let first_wanted = end.links.seq().0.saturating_add(1);
+    // The unproven events of the newest stream that has any.
     let mut newest_unproven = None;
-    let mut newest_unsigned_continuation = None;
+    // The same, but only for a stream whose events link to the end of this log.
+    let mut skipped_continuation = None;
 
-    // The highest-numbered stream that continues this log is the most recent history.
+    // A higher number means a more recent stream, so try those first.
     for number in (1..=STREAMS_MAX).rev() {
         let source = stream_name(&base_name, number);
         let resume = v1::ResumeRequest { source: source.clone() };
-        let reply = streams.resume(resume).await.map_err(RecoveryStop::from)?;
+        let reply = ingest_client.resume(resume).await.map_err(RecoveryStop::from)?;
         let last_in_lake = reply.into_inner().seq;
         if last_in_lake < first_wanted {
             continue;
         }
 
-        let mut reader = LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys).await?;
+        // A stream can link to this log although its signed head covers none of the wanted events.
+        // One cause is a key rotation after the backup, which is reported as an error.
+        let mut reader =
+            LakeEventReader::open_stream(&mut log_client, &source, end, &connector.keys).await?;
         let is_unsigned_continuation =
             reader.head.0 < EventSeq(first_wanted) && reader.is_continuation_of_log().await?;
         if is_unsigned_continuation {
-            check_no_key_rotation(&mut logs, &source, end, &nodes.keys).await?;
+            check_no_key_rotation(&mut log_client, &source, end, &connector.keys).await?;
         }
 
+        // Append what is proven. The rest of the stream is unproven.
         let last_proven = append_proven_events(store, &mut reader, end.links).await?;
         let first_missing = last_proven.seq().0.saturating_add(1);
         let unproven = if first_missing <= last_in_lake {
@@ -234,17 +245,17 @@ pub(super) async fn recover_events(
 
         let has_recovered_events = first_missing > first_wanted;
         if has_recovered_events {
-            // Removing the proof of the newest stream must not let an attacker select an older
-            // stream.
-            return match newest_unsigned_continuation {
+            // An attacker could remove the newest stream's signature to make the restore use an
+            // older history. The restore therefore fails if such a stream was skipped.
+            return match skipped_continuation {
                 Some(newer) => Err(RecoveryStop::Unproven(newer).into()),
                 None => Ok(unproven),
             };
         }
 
         // Nothing was recovered, so an older stream is tried next.
-        if is_unsigned_continuation && newest_unsigned_continuation.is_none() {
-            newest_unsigned_continuation = unproven.clone();
+        if is_unsigned_continuation && skipped_continuation.is_none() {
+            skipped_continuation = unproven.clone();
         }
         newest_unproven = newest_unproven.or(unproven);
     }

@@ -213,8 +213,10 @@ impl std::fmt::Debug for BackupWriter {
 }
 
 impl BackupWriter {
-    /// Starts a backup at `path` with the keys under `data_dir`. It uses the same recovery key as
-    /// the previous backup, unless `renewed` is true.
+    /// Creates an encrypted backup file at `path`, and writes the key files under `data_dir` to it.
+    ///
+    /// A backup is encrypted to the public half of a recovery key, whose private half is needed to
+    /// restore it. The previous backup's key is reused, unless `renewed` is true or there is none.
     pub fn begin(path: &Path, data_dir: &Path, renewed: bool) -> Result<Self, BackupError> {
         // A dangling symlink also counts as existing.
         if path.symlink_metadata().is_ok() {
@@ -226,18 +228,18 @@ impl BackupWriter {
         // Only the public half of an earlier recovery key is stored, so `recovery_key` is set only
         // if the key is new.
         let previous = if renewed { None } else { load_recovery_public_key(data_dir) };
-        let (recipient, recovery_key) = match previous {
-            Some(recipient) => (recipient, None),
+        let (public_key, recovery_key) = match previous {
+            Some(public_key) => (public_key, None),
             None => {
                 let key = RecoveryKey::generate().map_err(failed)?;
                 (key.public_key(), Some(key))
             }
         };
 
-        let keys = read_key_files(data_dir, &recipient)?;
+        let keys = read_key_files(data_dir, &public_key)?;
         let file = PendingFile::create(atomic_file::directory_of(path), FileAccess::Private);
         let file = file.map_err(|error| failed(error.into()))?;
-        let sealer = PartSealer::new(BufWriter::new(file), &recipient).map_err(failed)?;
+        let sealer = PartSealer::new(BufWriter::new(file), &public_key).map_err(failed)?;
 
         // The first part of a backup holds the key files.
         let mut backup =

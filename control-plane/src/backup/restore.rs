@@ -86,23 +86,25 @@ impl ClaimedDataDir {
     /// The log directory, relative to the data directory.
     pub(crate) const LOG_DIR: &str = LOG_DIR;
 
-    /// Claims `dir`, which must be empty or hold an unfinished restore.
+    /// Takes exclusive use of `dir` as the target of a restore. The directory must be empty, or
+    /// hold the remains of an unfinished restore, which are discarded.
     pub(crate) fn claim(dir: &Path) -> Result<Self, BackupError> {
         directory::check_format(dir, DirectoryKind::Server)?;
         ensure_private_directory(dir).map_err(io_error_at(dir))?;
 
-        let is_resuming = is_unfinished(dir);
-        if !is_resuming && !has_no_data(dir).map_err(io_error_at(dir))? {
+        let has_unfinished_restore = is_unfinished(dir);
+        if !has_unfinished_restore && !has_no_data(dir).map_err(io_error_at(dir))? {
             return Err(BackupError::NotEmpty(dir.to_owned()));
         }
 
         // The marker file shows that a restore is unfinished, and its lock excludes a concurrent
         // restore.
         let path = dir.join(RESTORE_MARKER_FILE);
-        let marker = OpenOptions::new().write(true).create_new(!is_resuming).open(&path);
+        let marker = OpenOptions::new().write(true).create_new(!has_unfinished_restore).open(&path);
         let marker = marker.map_err(io_error_at(&path))?;
         match marker.try_lock() {
-            // A restore that has just finished removes its marker before it releases the lock.
+            // Another restore may have finished between the check above and the lock. It removes
+            // its marker before it unlocks, so the claim holds only if the marker still exists.
             Ok(()) if is_unfinished(dir) => {}
             Ok(()) | Err(TryLockError::WouldBlock) => {
                 return Err(BackupError::InUse(dir.to_owned()));
@@ -111,7 +113,7 @@ impl ClaimedDataDir {
         }
 
         let target = Self { dir: dir.to_owned(), marker };
-        if is_resuming {
+        if has_unfinished_restore {
             // Discard the files of a restore that was killed.
             target.remove_restored_files().map_err(io_error_at(dir))?;
         }
@@ -190,8 +192,11 @@ fn revoke_stale_access(store: &RaftStore, state: &ControlState, now: Timestamp) 
     store.sync()
 }
 
-/// Restores the backup at `path` into `data_dir`, which must be empty, and appends the later events
-/// from `lake`. On error, `data_dir` is left as it was.
+/// Restores the backup at `path` into `data_dir`, which must be empty. `key` decrypts the backup.
+/// On error, `data_dir` is left as it was.
+///
+/// The lake (the audit store) has a copy of the log. If `lake` is given, the events that were
+/// logged after the backup are recovered from it.
 pub async fn restore(
     path: &Path,
     key: &RecoveryKey,
@@ -200,11 +205,12 @@ pub async fn restore(
     ports: &ControlPlanePorts,
 ) -> Result<RestoreSummary, BackupError> {
     // The first part of the backup holds the key files, and the other parts hold the events.
-    let refused = |source: SealError| BackupError::Backup { path: path.to_owned(), source };
-    let file = File::open(path).map_err(|error| refused(error.into()))?;
-    let mut backup = PartOpener::new(BufReader::new(file), key).map_err(refused)?;
-    let BackupPart { keys: key_files, .. } = backup.read_part().map_err(refused)?;
+    let backup_error = |source: SealError| BackupError::Backup { path: path.to_owned(), source };
+    let file = File::open(path).map_err(|error| backup_error(error.into()))?;
+    let mut backup = PartOpener::new(BufReader::new(file), key).map_err(backup_error)?;
+    let BackupPart { keys: key_files, .. } = backup.read_part().map_err(backup_error)?;
 
+    // If an error drops `target` before `finish`, it empties the directory again.
     let target = ClaimedDataDir::claim(data_dir)?;
     target.write_keys(&key_files)?;
 
@@ -225,7 +231,8 @@ pub async fn restore(
         return Err(BackupError::ForeignKeys(path.to_owned()));
     }
 
-    // Recover the events that were written after the backup.
+    // Recover the events that were written after the backup. `unproven` is the range of those that
+    // had to be left out, because no signature covers them.
     let mut unproven = None;
     if let Some(lake) = lake {
         let end = LogEnd { links: last_in_backup, epoch: state.epoch };
@@ -246,9 +253,11 @@ pub async fn restore(
 
     drop(store);
     target.finish()?;
-    // The restore is complete. Without this file, `writ doctor` only asks for a backup.
+
+    // The restore is complete, so failures to write these two marker files are ignored. The first
+    // records the backup's time. The second tells the control plane that its log may be out of
+    // date, so that it accepts a newer configuration from a node.
     let _ = crate::marker_files::record_backup_at(data_dir, made_at);
-    // The lake may lack the last events. Without this file, `writ cluster status` asks for it.
     let _ = crate::marker_files::declare_restore(data_dir);
 
     Ok(RestoreSummary {

@@ -174,13 +174,18 @@ impl LakeAccess {
     }
 }
 
-/// Returns the lake's current position. Given the `previous` one, it reads only the newer records.
+/// Returns the current position of the lake (the audit store): the index after its last record, and
+/// the index of the newest record of each kind.
+///
+/// To avoid scanning the whole lake, this updates the `previous` position from the newer records.
+/// Without a usable one, it reads only the end, and the kinds are tracked from there on.
 async fn read_position(
     lake: &LakeReader,
     previous: Option<LakePosition>,
 ) -> Result<LakePosition, LakeError> {
     if let Some(mut position) = previous {
-        // The last known record is included, so an empty answer means that the lake has lost records.
+        // The query includes the last known record, so it returns no rows only if the lake has lost
+        // that record or is empty. `previous` is then discarded.
         let last = position.end.saturating_sub(1);
         let query = format!(
             "SELECT kind, max(lake_index) AS newest FROM records WHERE lake_index >= {last} GROUP BY kind"

@@ -71,40 +71,41 @@ impl RuleTask {
         change(self.detector.statuses.lock().entry(self.rule.name.clone()).or_default())
     }
 
-    /// Runs the rule over the records that it has not examined yet, in batches, and reports its
-    /// findings. A new rule starts at the lake index `known_end`.
+    /// Runs this detection rule over the audit records in `lake` that it has not examined yet, and
+    /// reports its findings. A rule that has never run starts at the record index `known_end`.
     ///
-    /// Fails only if the lake cannot be reached.
+    /// The records are read in batches, whose size adapts to what the rule can handle. A failure of
+    /// the rule is reported and ends this call with `Ok`. `Err` means that the lake is unreachable.
     async fn examine_new_records(
         &mut self,
         lake: &LakeAccess,
         known_end: Option<u64>,
     ) -> Result<(), LakeError> {
         let position = lake.position().await?;
-        let mut first = self.find_first_record(lake, &position, known_end).await?;
+        let mut batch_start = self.find_first_record(lake, &position, known_end).await?;
 
-        while first < position.end {
+        while batch_start < position.end {
             // The remaining records are skipped if none has a kind that the rule reads. A rule that
             // has failed runs anyway.
             let is_retry = self.failures_in_a_row > 0;
-            if !position.may_have_records(&self.rule.record_kinds, first) && !is_retry {
+            if !position.may_have_records(&self.rule.record_kinds, batch_start) && !is_retry {
                 break;
             }
 
             // Run one batch. If it is too much for the rule, the next batch is smaller.
-            let end = position.end.min(first.saturating_add(self.records_per_run));
-            let records = first..=end - 1;
+            let batch_end = position.end.min(batch_start.saturating_add(self.records_per_run));
+            let records = batch_start..=batch_end - 1;
             let outcome = lake.run_rule(&self.rule, &records, is_retry).await;
             if let Err(RunError::TooManyRows | RunError::TimedOut(_)) = outcome {
-                self.records_per_run = ((end - first) / SHRINK_FACTOR).max(1);
+                self.records_per_run = ((batch_end - batch_start) / SHRINK_FACTOR).max(1);
             }
 
             let reported = match outcome {
-                Ok(findings) => self.report_run(findings, end).await,
+                Ok(findings) => self.report_run(findings, batch_end).await,
                 // Try the same records again in a smaller batch, if there can be one.
-                Err(RunError::TooManyRows) if end - first > 1 => continue,
+                Err(RunError::TooManyRows) if batch_end - batch_start > 1 => continue,
                 Err(error) => {
-                    // An outage is not the rule's failure.
+                    // An outage of the lake must not be blamed on the rule, so check that first.
                     lake.check_reachable().await?;
                     self.report_failure(&error).await;
                     return Ok(());
@@ -118,7 +119,7 @@ impl RuleTask {
             }
 
             // The batch succeeded, so the next one may be larger.
-            first = end;
+            batch_start = batch_end;
             self.failures_in_a_row = 0;
             self.records_per_run = self.records_per_run.saturating_mul(2).min(RECORDS_PER_RUN_MAX);
         }
@@ -132,7 +133,12 @@ impl RuleTask {
         Ok(())
     }
 
-    /// Returns the lake index at which the rule continues.
+    /// Returns the index of the first audit record that this detection rule has yet to examine, and
+    /// stores it in the rule's status.
+    ///
+    /// `position.end` is the index after the last record in the lake (the audit store). If the rule
+    /// has read beyond that, the lake has lost records. An alert is then raised, and the rule
+    /// continues at the lake's end.
     async fn find_first_record(
         &self,
         lake: &LakeAccess,
@@ -141,11 +147,12 @@ impl RuleTask {
     ) -> Result<u64, LakeError> {
         let name = &self.rule.name;
         let state = self.detector.leader.state();
-        let logged = &state.log.monitoring.progress;
+        let logged_progress = &state.log.monitoring.progress;
 
         // The progress in memory is newer than that in the log.
-        let running = self.detector.statuses.lock().get(name).map(|status| status.progress.clone());
-        let earlier_progress = running.or_else(|| logged.get(name).cloned());
+        let progress_in_memory =
+            self.detector.statuses.lock().get(name).map(|status| status.progress.clone());
+        let earlier_progress = progress_in_memory.or_else(|| logged_progress.get(name).cloned());
 
         // A new rule starts at `known_end`, or else at the first record of the last hour.
         let is_new = earlier_progress.is_none();

@@ -92,8 +92,12 @@ impl FederationService {
         self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant).map(Some)
     }
 
-    /// Issues a new token for a login. If the provider refuses, all tokens of the login are revoked
-    /// and its sessions end. If the provider is only unavailable, nothing ends.
+    /// Exchanges a refresh token for a new Writ token, if the identity provider still accepts the
+    /// user. The refresh token is an encrypted `RefreshGrant`, which describes the login.
+    ///
+    /// Returns `Done` with the new tokens, or `Interrupted` with a refresh token for another
+    /// attempt if the failure may be temporary. If the provider definitely refuses, the login is
+    /// ended, which revokes its tokens, and the refusal is returned.
     pub(crate) async fn refresh(&self, refresh_token: &str) -> Result<LoginProgress, LoginError> {
         let mut grant: RefreshGrant = self
             .keys
@@ -122,6 +126,8 @@ impl FederationService {
                 let refresh_token = self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant)?;
                 Ok(LoginProgress::Done { token, refresh_token: Some(refresh_token) })
             }
+            // After an interrupted attempt, the provider may refuse only because that attempt used
+            // up its token. Such a refusal counts as temporary until Writ's token expires.
             Err(refused @ LoginError::Refused(_))
                 if grant.should_refusal_end_login(self.leader.now()) =>
             {

@@ -117,8 +117,8 @@ impl FederationService {
         result.unwrap_or_else(Into::into)
     }
 
-    /// Dispatches a SCIM request by its method and path. `token` is the hash of the provider's
-    /// bearer token.
+    /// Dispatches a SCIM request, with which an identity provider reads or changes users and
+    /// groups, by its method and path. `token` is the hash of the provider's bearer token.
     async fn route_scim_request(
         &self,
         token: EventHash,
@@ -130,7 +130,8 @@ impl FederationService {
         let path = request.path.trim_matches('/');
         let (endpoint, id) = path.split_once('/').unwrap_or((path, ""));
 
-        // The endpoints `Users` and `Groups` each have a kind. The others have none.
+        // `kind` is set for the endpoints `Users` and `Groups`. Any other endpoint either searches
+        // both kinds or describes the service.
         let kind =
             ResourceKind::ALL.into_iter().find(|kind| endpoint == format!("{}s", kind.name()));
 
@@ -146,6 +147,7 @@ impl FederationService {
             ("POST", Some(kind)) if id == ".search" => {
                 self.search_resources(token, &request, &[kind]).await?
             }
+            // A write chooses its own status code, whereas all reads answer with 200.
             (_, Some(kind)) => return self.write_resource(token, &request, kind, id).await,
         };
         Ok(response(HTTP_OK, &body))
@@ -163,8 +165,11 @@ impl FederationService {
         self.read_resources(token, &request.base_url, kinds.to_vec(), whole_collection, query).await
     }
 
-    /// Creates a resource, or replaces, patches or deletes the resource `id`. The answer shows the
-    /// resource as it is stored, unless its status is 204.
+    /// Handles a SCIM request that creates a user or group, or that replaces, patches or deletes
+    /// the one with `id`. `id` is empty if the URL names the whole collection. `token` is the hash
+    /// of the identity provider's bearer token.
+    ///
+    /// The answer shows the resource as it is stored, unless its status is 204 (No Content).
     async fn write_resource(
         &self,
         token: EventHash,
@@ -177,6 +182,7 @@ impl FederationService {
             ("POST", "") => {
                 (HTTP_CREATED, self.new_retry_stable_id("scim"), ScimWrite::Create(parse_body()?))
             }
+            // POST is valid only on a collection, and the other methods only on one resource.
             ("POST", _) | (_, "") => return Err(method_not_allowed_error()),
             ("PUT", _) => (HTTP_OK, id.to_owned(), ScimWrite::Replace(parse_body()?)),
             // Returning all members after each change would make a large sync quadratic.

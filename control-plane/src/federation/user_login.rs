@@ -178,10 +178,11 @@ impl FederationService {
             .await
     }
 
-    /// Finishes a login at the provider, and issues Writ's tokens for it.
+    /// Finishes an OpenID Connect login at the identity provider, and issues Writ's tokens for it.
     ///
-    /// `code` and `redirect_issuer` come from the browser's redirect, and the issuer is empty if
-    /// the provider sent none. A device login stays pending until the user has finished it.
+    /// In a browser login, `code` and `redirect_issuer` come from the redirect, and the issuer is
+    /// empty if the provider sent none. In a device login, the provider is polled instead, and the
+    /// result is `Pending` until the user has finished.
     async fn complete_login_attempt(
         &self,
         attempt: LoginAttempt,
@@ -221,11 +222,11 @@ impl FederationService {
             return Err(LoginError::Refused(format!("{provider} sent no ID token for this login")));
         };
 
-        let login = self.new_retry_stable_id("login");
+        let login_id = self.new_retry_stable_id("login");
         let authentication = claims.authentication_facts();
 
-        // The request for a fresh login passes through the browser, which can remove it. The time
-        // of the authentication is therefore checked here.
+        // `authenticated_after` is set if the provider was asked to authenticate the user again.
+        // That request passes through the browser, which can remove it, so check that it was met.
         if authenticated_after.is_some_and(|earliest| authentication.auth_time < earliest) {
             return Err(LoginError::Refused(format!(
                 "{provider} did not authenticate you again; check that it supports max_age, and that its clock is right"
@@ -235,12 +236,12 @@ impl FederationService {
         // Record the login, and issue the tokens.
         let subject = claims.subject()?.to_owned();
         let actor =
-            self.upsert_user(&provider, &client, claims, &tokens, Some(login.clone())).await?;
+            self.upsert_user(&provider, &client, claims, &tokens, Some(login_id.clone())).await?;
         let account = ProviderAccount { provider, issuer, subject };
         let refresh_token =
-            self.issue_initial_refresh_token(account, &actor, &login, &authentication, &tokens)?;
+            self.issue_initial_refresh_token(account, &actor, &login_id, &authentication, &tokens)?;
 
-        let token = self.sign_login_token(&actor, login, authentication)?;
+        let token = self.sign_login_token(&actor, login_id, authentication)?;
         Ok(LoginProgress::Done { token, refresh_token })
     }
 
@@ -258,8 +259,8 @@ impl FederationService {
         self.oidc_client(provider).await
     }
 
-    /// Creates or updates the user with these verified claims, and returns that user. `login` is
-    /// the id of a new login to record, if there is one.
+    /// Creates or updates the Writ user for the verified `claims` of an identity provider, and
+    /// returns that user. `login` is the id of a new login to record, if there is one.
     pub(super) async fn upsert_user(
         &self,
         provider: &ProviderName,
@@ -272,8 +273,10 @@ impl FederationService {
         let issuer = claims.string_claim("iss").unwrap_or_default().to_owned();
         let subject = client.provider.subject(&claims)?.to_owned();
 
-        // A group is withheld if SCIM asserts it for a user who is not in it yet. The user may not
-        // log in while a withheld group could restrict their access.
+        // A group is "withheld" if the provider's directory sync (SCIM) lists the user in it, but
+        // Writ has not added them yet. Policies can forbid things to a group, so logging in without
+        // it could widen access. In that case, first update the groups from `claims`, and fail
+        // before a login is recorded if the group is still withheld.
         let state_before = self.leader.state();
         let known_user = state_before.credentials.federation.user_for_account(&issuer, &subject);
         if let Some(id) = known_user

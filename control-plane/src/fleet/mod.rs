@@ -63,8 +63,11 @@ struct ProcessReport {
 }
 
 impl ProcessReport {
-    /// Merges the reports of two processes of one node. Counters are summed, and a condition such
-    /// as draining holds only if it holds for both.
+    /// Merges the status reports of two processes that run under one node name. `self` is the
+    /// report of the older process.
+    ///
+    /// Counters are summed, and draining holds only if it holds for both. An epoch (a configuration
+    /// version) counts as acknowledged only once both have acknowledged it.
     fn merge(self, newer: &Self) -> Self {
         let v1::EdgeHeartbeat {
             sessions,

@@ -136,15 +136,18 @@ impl QueryRelay {
 }
 
 impl ClaimedQuery {
-    /// Sends the job to the edge, and returns the stream of the edge's updates for the console.
+    /// Relays one SQL query between the web console and the edge proxy that has claimed it.
+    ///
+    /// A background task sends `job` to the edge, and copies the edge's updates to the returned
+    /// stream. `requests` carries the console's further messages, which can only cancel the query.
     pub(crate) fn run(
         self,
         job: v1::QueryJob,
         mut requests: Streaming<v1::QueryRequest>,
         stop: CancellationToken,
     ) -> ReceiverStream<Result<v1::QueryUpdate, Status>> {
-        let Self { call: EdgeCall { mut updates, jobs }, registration } = self;
-        let (console, stream) = mpsc::channel(1);
+        let Self { call: EdgeCall { mut updates, jobs: to_edge }, registration } = self;
+        let (to_console, stream) = mpsc::channel(1);
 
         tokio::spawn(async move {
             // The query stays registered for as long as this task runs.
@@ -152,18 +155,19 @@ impl ClaimedQuery {
 
             let instruct_edge = async {
                 // If the edge has gone, its updates end too.
-                let _ = jobs.send(Ok(job)).await;
+                let _ = to_edge.send(Ok(job)).await;
 
                 // Any further request, or the end of the console's call, cancels the statement.
                 let _ = requests.message().await;
                 let cancellation = v1::QueryJob::default();
-                let _ = jobs.send(Ok(cancellation)).await;
-                console.closed().await;
+                let _ = to_edge.send(Ok(cancellation)).await;
+                // Keep relaying, so that the console still receives the edge's last updates.
+                to_console.closed().await;
             };
 
             let forward_updates = async {
                 while let Ok(Some(update)) = updates.message().await {
-                    if console.send(Ok(update)).await.is_err() {
+                    if to_console.send(Ok(update)).await.is_err() {
                         break;
                     }
                 }

@@ -137,45 +137,47 @@ impl Subscription {
         }
     }
 
-    /// Serves one node's connection: handles the node's messages and sends it updates, until the
-    /// connection or the subscription ends.
+    /// Serves the connection over which an edge proxy or a lake subscribes to its configuration.
+    /// Handles the node's messages and sends it updates, until either side ends the connection.
     pub(crate) async fn run(mut self, mut incoming: Streaming<v1::EdgeToControl>) {
         let fleet = Arc::clone(&self.fleet);
         let name = self.subscriber.name.clone();
 
         // The node counts as connected for as long as these guards live.
-        let connected = fleet.register_connection(&name, self.leader.now());
+        let reporter = fleet.register_connection(&name, self.leader.now());
         let (_registration, mut outgoing) = self.connections.register(&name);
 
         // The keepalive timer and the configuration feed both fire at once, to start the exchange.
-        let mut silence = pin!(tokio::time::sleep(Duration::ZERO));
+        let mut keepalive_timer = pin!(tokio::time::sleep(Duration::ZERO));
         self.feed.mark_changed();
 
         loop {
-            // Each branch yields `None` if the subscription must end.
-            let outcome = tokio::select! {
+            // Each branch yields `Some(())` to keep running, or `None` to end the subscription.
+            let keep_running = tokio::select! {
                 message = incoming.next() => match message {
                     Some(Ok(v1::EdgeToControl { message: Some(message) })) => {
                         let is_heartbeat = matches!(message, FromEdge::Heartbeat(_));
                         // Periodic updates follow a heartbeat, so that one wakeup serves both.
-                        match self.handle_message(message, &connected).await {
-                            Some(()) if is_heartbeat => self.send_periodic_updates(silence.as_mut()).await,
-                            outcome => outcome,
+                        match self.handle_message(message, &reporter).await {
+                            Some(()) if is_heartbeat => self.send_periodic_updates(keepalive_timer.as_mut()).await,
+                            keep_running => keep_running,
                         }
                     }
                     // An unknown message from a newer version.
                     Some(Ok(v1::EdgeToControl { message: None })) => Some(()),
                     Some(Err(_)) | None => None,
                 },
+                // The configuration has changed.
                 changed = self.feed.changed() => {
                     if changed.is_err() { return }
                     self.push_updates().await
                 },
+                // Another task has a message for this node, such as a query.
                 Some(message) = outgoing.recv() => self.send_message(*message).await,
-                () = &mut silence => self.send_periodic_updates(silence.as_mut()).await,
+                () = &mut keepalive_timer => self.send_periodic_updates(keepalive_timer.as_mut()).await,
                 () = self.sender.closed() => None,
             };
-            if outcome.is_none() {
+            if keep_running.is_none() {
                 return;
             }
         }
@@ -205,7 +207,12 @@ impl Subscription {
         }
     }
 
-    /// Handles the node's hello, which reports the configuration that it already holds.
+    /// Handles a node's first message, which reports the epoch (the version number) of the
+    /// configuration that it already holds.
+    ///
+    /// Normally this only records that version. But if the control plane's log was restored from a
+    /// backup, the node can be ahead of it. A node never accepts an older epoch (E5), so the log's
+    /// epoch must then be advanced past the node's.
     async fn handle_hello(&mut self, hello: &v1::EdgeHello) {
         let v1::EdgeHello {
             software_version: _,
@@ -217,41 +224,41 @@ impl Subscription {
         self.progress.hello_received = true;
 
         // The node's epoch counts only if it carries this control plane's signature.
-        let proven = signed_epoch
+        let verified_epoch = signed_epoch
             .as_ref()
             .and_then(|signed| self.publisher.verify_signed_epoch(signed).ok());
-        self.progress.held_version = proven.map(ConfigSetVersion::from);
+        self.progress.held_version = verified_epoch.map(ConfigSetVersion::from);
 
         let node = &self.subscriber.name;
         let log_epoch = self.leader.state().epoch;
-        let Some(proven) = proven else {
+        let Some(verified_epoch) = verified_epoch else {
             if *epoch > log_epoch.0 {
                 tracing::error!(%node, %epoch, known = %log_epoch, "a node holds an epoch that this control plane does not know and sent no valid signature for it, so it will reject all configuration; give it a new data directory and a join token with --replace");
             }
             return;
         };
 
-        // A node is ahead if the log was restored from an older copy. The node never goes back
-        // (E5), so it may be sent only later epochs.
-        let Some(ahead) = self.version_ahead_of_log(&proven) else { return };
-        let next_epoch = Epoch(ahead.epoch.0.saturating_add(1));
+        // The rest applies only to a node that is ahead. It may be sent only later epochs.
+        let Some(node_version) = self.version_ahead_of_log(&verified_epoch) else { return };
+        let next_epoch = Epoch(node_version.epoch.0.saturating_add(1));
         self.progress.min_epoch = self.progress.min_epoch.max(next_epoch);
 
-        // The node may have to wait until an operator declares the restore.
-        if !self.can_adopt_config(ahead).await {
-            self.progress.ahead_version = Some(ahead);
+        // The node's version may not be accepted until an operator confirms ("declares") that the
+        // log was restored. Until then, the node is sent no configuration.
+        if !self.can_adopt_config(node_version).await {
+            self.progress.ahead_version = Some(node_version);
             self.progress.awaits_declaration = true;
             return;
         }
 
-        // The log advances past the node's epoch, after the upload of its configuration if the
-        // node can send that.
+        // A node that cannot upload its configuration has nothing more to offer, so advance now.
         if !can_upload_config {
-            self.advance_epoch_past(ahead, None).await;
+            self.advance_epoch_past(node_version, None).await;
             return;
         }
 
-        self.progress.ahead_version = Some(ahead);
+        // Otherwise the epoch advances once the upload arrives, which shows what the log has lost.
+        self.progress.ahead_version = Some(node_version);
         // Epoch 0 prompts the node to upload its configuration.
         let _ = self.send_keepalive(Epoch(0)).await;
     }
@@ -292,8 +299,12 @@ impl Subscription {
         is_ahead.then_some(HeldConfigVersion { epoch, event, signed_at })
     }
 
-    /// Handles the configuration uploaded by a node that is ahead of the log. Advances the log past
-    /// the node's epoch, and reports the objects that the log has lost.
+    /// Handles the configuration that a node uploads when it is newer than the control plane's log,
+    /// which happens after the log was restored from a backup.
+    ///
+    /// Verifies the upload, advances the log's epoch (its configuration version) past the node's,
+    /// and records which objects the log has lost. An upload that is invalid or unexpected is
+    /// ignored.
     async fn adopt_uploaded_config(&mut self, snapshot: v1::Snapshot) {
         let keys = self.keys.current_key_set();
         let key_id = snapshot.signed.as_ref().map_or("", |signed| &signed.key_id);
@@ -304,7 +315,8 @@ impl Subscription {
             &signer.public_key(),
         );
 
-        // Verify that this control plane signed it. That is slow for a large configuration.
+        // `accept_snapshot` verifies that this control plane signed the upload. That is slow for a
+        // large configuration, so it runs on a blocking thread.
         let task_result =
             tokio::task::spawn_blocking(move || store.accept_snapshot(snapshot)).await;
         let node = &self.subscriber.name;
@@ -325,15 +337,16 @@ impl Subscription {
 
         let state = self.leader.state();
         // The upload must be the epoch that the node proved in its hello.
-        let Some(ahead) = self.progress.ahead_version.take() else { return };
-        if ahead.epoch != uploaded.epoch {
+        let Some(announced_version) = self.progress.ahead_version.take() else { return };
+        if announced_version.epoch != uploaded.epoch {
             return;
         }
 
-        // Only the first node reports what is missing: a later one may hold items that have since
-        // been removed.
+        // `has_advanced` is false if another node's upload has already advanced the log. Only the
+        // first node reports what is missing, because a later one may hold objects that have since
+        // been removed on purpose.
         let missing = missing_object_names(&state, &uploaded);
-        let has_advanced = self.advance_epoch_past(ahead, Some(uploaded)).await;
+        let has_advanced = self.advance_epoch_past(announced_version, Some(uploaded)).await;
         if !has_advanced || missing.is_empty() {
             return;
         }
@@ -413,27 +426,32 @@ impl Subscription {
         }
     }
 
-    /// Sends whatever is due: a `Keepalive`, a configuration that the node rejected earlier, and
-    /// the budget usage of other edges. Returns `None` if the subscription must end.
-    async fn send_periodic_updates(&mut self, silence: Pin<&mut Sleep>) -> Option<()> {
-        // The `silence` timer expires one leeway after the interval, and a keepalive may be sent up
-        // to one leeway before the interval ends.
+    /// Sends a subscribed node whatever is due: a `Keepalive`, a configuration that it rejected
+    /// earlier, and how much of their budgets agents have used at other edges.
+    ///
+    /// This is called after each heartbeat from the node, and when `keepalive_timer` expires.
+    /// Returns `Some(())` to continue, or `None` if the subscription must end.
+    async fn send_periodic_updates(&mut self, keepalive_timer: Pin<&mut Sleep>) -> Option<()> {
+        // To share a wakeup with a heartbeat, a keepalive may be sent up to one leeway early. The
+        // timer is set one leeway late, so one is due from two leeways before its deadline.
         let now = Instant::now();
-        let is_keepalive_due = silence.deadline() <= now + 2 * KEEPALIVE_LEEWAY;
+        let is_keepalive_due = keepalive_timer.deadline() <= now + 2 * KEEPALIVE_LEEWAY;
         if is_keepalive_due {
             let state = self.leader.state();
             let is_small_fleet = state.nodes.size() <= SMALL_FLEET_NODES_MAX;
             let interval =
                 if is_small_fleet { KEEPALIVE_INTERVAL } else { LARGE_FLEET_KEEPALIVE_INTERVAL };
-            silence.reset(now + interval + KEEPALIVE_LEEWAY);
+            keepalive_timer.reset(now + interval + KEEPALIVE_LEEWAY);
 
-            // E5: a node with another history must not take an equal epoch for a confirmation.
+            // The epoch (the configuration version) in a keepalive confirms that the node is
+            // current. A node that is ahead of a restored log may hold different contents under the
+            // same number, so it is sent 0 instead (E5).
             let epoch = if self.progress.ahead_version.is_some() { Epoch(0) } else { state.epoch };
             self.send_keepalive(epoch).await?;
         }
 
-        // Once the restore that the node waits for is declared, the subscription ends. The node
-        // then connects again, and repeats its hello.
+        // Such a node may be waiting for an operator to declare the restore. Once that happens, end
+        // the subscription, so that the node reconnects and reports its version again.
         if self.progress.awaits_declaration
             && is_restore_declared(&self.data_dir, self.leader.now())
         {
@@ -534,11 +552,12 @@ impl Subscription {
         self.push_config_set(&set).await
     }
 
-    /// Brings the node up to date with the configuration `set`. Returns `None` if the subscription
-    /// must end.
+    /// Sends a subscribed node the configuration `set`, as an update from the version that it
+    /// holds. Returns `Some(())` to continue, even if nothing was sent, or `None` if the
+    /// subscription must end.
     async fn push_config_set(&mut self, set: &Arc<ConfigSet>) -> Option<()> {
-        // The set is held back until the node has reported what it holds, and while the node is
-        // ahead of the log.
+        // Nothing is sent twice. Nor is anything sent before the node has reported its version, or
+        // while that version is ahead of this control plane's log, as it can be after a restore.
         let is_sent =
             self.progress.config_sent && self.progress.held_version == Some(set.version());
         let is_node_ready = self.progress.hello_received && self.progress.ahead_version.is_none();

@@ -146,8 +146,9 @@ impl AccessEvaluator {
         v1::DescribeAccessReply { databases, database_count, offers: self.offers(state) }
     }
 
-    /// Describes what the actor may do in one database, or returns `None` if they may not connect.
-    /// With `with_columns`, it lists the columns that are sensitive or not fully readable.
+    /// Describes what the actor may do in one database, by evaluating the policies for a simulated
+    /// session. Returns `None` if the actor may not connect. With `with_columns`, the result lists
+    /// the columns that are sensitive or not fully readable.
     fn describe_database(
         &self,
         open: &OpenDatabase<'_>,
@@ -156,7 +157,8 @@ impl AccessEvaluator {
         let OpenDatabase { database, environment, columns } = open;
         let session = self.connect(&self.actor, database)?;
 
-        // An edge refuses every statement of a session whose masks cannot be determined.
+        // A view tells how one column appears to the session, for example masked. If the views
+        // cannot be determined, an edge proxy would refuse every statement, so all is denied.
         let views = column_views(&session, columns);
         let are_masks_unknown = views.is_err();
         let views = views.unwrap_or_default();
@@ -226,8 +228,9 @@ impl AccessEvaluator {
             .collect()
     }
 
-    /// Returns the tags of the columns that are masked or out of reach without `group`, and
-    /// unmasked with it.
+    /// Returns the kinds of sensitive data (the column tags) that joining `group` would reveal to
+    /// the actor. A tag counts if some column with it is masked or out of reach without the group,
+    /// and readable in the clear with it.
     fn tags_unmasked_by(&self, group: &GroupName, state: &ControlState) -> Vec<String> {
         // Compare two versions of the actor that differ only in this group.
         let mut outsider = self.actor.clone();
@@ -252,7 +255,9 @@ impl AccessEvaluator {
             let is_protected = environment.is_none_or(|environment| environment.protected);
             let database = SimulatedDatabase { entry: entry.clone(), is_protected };
 
-            // The masks are `None` if that version may not connect, or if they are unknown.
+            // Simulate a connection for each version, and ask the policies which columns are
+            // masked. The result is `None` if that version may not connect, or if its masks are
+            // unknown.
             let masks_of = |actor| self.connect(actor, &database)?.masks_for_columns(&columns).ok();
             let outsider_masks = masks_of(&outsider);
             let member_masks = masks_of(&member);

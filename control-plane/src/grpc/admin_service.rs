@@ -36,6 +36,8 @@ impl std::ops::Deref for AdminRpcs {
 
 #[tonic::async_trait]
 impl AdminService for AdminRpcs {
+    /// Submits one administrative command for the caller. If the command needs a second
+    /// administrator's approval, this requests it and returns an error that says so.
     async fn submit(
         &self,
         request: Request<v1::Command>,
@@ -47,7 +49,8 @@ impl AdminService for AdminRpcs {
             sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
         };
 
-        // A vote may create a follow-up request, whose id is generated in advance.
+        // A vote covers only the waiting sessions that the voter saw, and any others move to a
+        // follow-up request. Its id is part of the command, so it is generated in advance.
         let follow_up: ApprovalId = parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
         let vote_context =
             convert::VoteContext { follow_up, authenticated_at: caller.authenticated_at() };

@@ -37,8 +37,9 @@ struct ParsedBatch {
 }
 
 impl AdminHandler {
-    /// Makes all changes of `request` in one epoch, or none of them. A dry run only reports what
-    /// each change would do. An error about one change starts with that change's label.
+    /// Makes all configuration changes of `request` atomically, and reports for each whether it has
+    /// an effect and needs an approval. A dry run only reports. An error about one change starts
+    /// with that change's label.
     pub(crate) async fn apply_changes(
         &self,
         caller: &Caller,
@@ -65,10 +66,13 @@ impl AdminHandler {
                 let label = batch.labels.get(index).map_or("", String::as_str);
                 return Err(prefix_error(label, &to_status(&refusal.into())));
             }
-            // This may be the retry of a request that succeeded. Submitting it finds that out.
+            // The prediction can fail because an earlier attempt of this request has already made
+            // the changes. The request is therefore submitted anyway, which recognizes a retry and
+            // reports any real refusal.
             Err(_) => Vec::new(),
         };
 
+        // Contact the servers that the changes name, so that a mistyped URL is reported at once.
         self.probe_servers(&batch, &results).await?;
 
         let command = Command::Batch(batch.commands);

@@ -51,9 +51,11 @@ fn parse_channel_filter(wire: v1::ChannelFilter) -> Result<ChannelFilter, Status
 }
 
 impl AdminHandler {
-    /// Converts a request to a command. Also returns the channel's decrypted target.
+    /// Converts a request for a notification channel to the command that adds it. Also returns the
+    /// channel's target (its address and secrets) in the clear, whereas the command has it
+    /// encrypted.
     ///
-    /// If `author` is set, a webhook without a signing key gets a new one.
+    /// If `author` is set, a webhook without a signing key gets a new one, issued to `author`.
     pub(crate) fn parse_channel(
         &self,
         author: Option<&PrincipalId>,
@@ -72,7 +74,8 @@ impl AdminHandler {
             *issued_to = Some(author.clone());
         }
 
-        // An empty filter gets defaults for PagerDuty, because an ordinary request must not page.
+        // PagerDuty wakes people up, which an ordinary approval request must not do. A PagerDuty
+        // channel that names no events therefore gets a restricted default list.
         let mut wire_filter = filter.unwrap_or_default();
         if matches!(target, ChannelTarget::Pagerduty { .. }) && wire_filter.events.is_empty() {
             wire_filter.events = PAGERDUTY_DEFAULT_EVENTS.map(str::to_owned).into();
@@ -148,8 +151,10 @@ impl AdminHandler {
         })
     }
 
-    /// Tells an approver which channels get another URL from the encrypted targets in `sealed`.
-    /// The URLs themselves are secret.
+    /// Returns one entry for each notification channel whose URL a proposed change would replace,
+    /// for display to the approver. The URLs are secret, so the entries do not show them.
+    ///
+    /// `sealed` holds the change's encrypted settings, which may include new channel targets.
     pub(super) fn describe_url_changes(&self, sealed: &[String]) -> Vec<ChangedValue> {
         let state = self.leader.state();
         let mut changes = Vec::new();
@@ -163,7 +168,8 @@ impl AdminHandler {
                 other => other.url().ok().map(String::from),
             };
 
-            // A target decrypts only under its own channel's name, so this skips the others.
+            // A target decrypts only under its own channel's name, so this yields just the URLs
+            // that are proposed for this channel. Compare them with its current URL.
             let mut proposed_urls = sealed.iter().filter_map(decrypt_url);
             let is_changed = proposed_urls.any(|url| Some(url) != decrypt_url(sealed_target));
             if is_changed {

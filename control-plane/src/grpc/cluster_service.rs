@@ -197,6 +197,10 @@ impl ClusterService for ClusterHandler {
         Ok(Response::new(v1::AdmitWorkloadReply { join_token }))
     }
 
+    /// Adds a control plane node that presents a join token to the Raft cluster. Returns the node's
+    /// id, and the cluster's keys encrypted to the node's public key `recipient`.
+    ///
+    /// A join token works once, but a node that missed the reply may repeat its request.
     async fn join_cluster(
         &self,
         request: Request<v1::JoinClusterRequest>,
@@ -211,7 +215,8 @@ impl ClusterService for ClusterHandler {
             highest_node_id,
         });
 
-        // Without a valid token only a retry can succeed, so find that out before doing any work.
+        // An unknown token is either wrong or was used up by an earlier attempt of this request.
+        // `retry_join` fails in the first case, and returns that attempt's outcome in the second.
         let is_token_valid = self.leader.state().log.nodes.invitations.contains_key(&hash);
         let earlier_outcome =
             if is_token_valid { None } else { Some(self.retry_join(join.clone()).await?) };
@@ -219,6 +224,8 @@ impl ClusterService for ClusterHandler {
         // Encrypt the keys first, so that a failure here does not consume the token.
         let keys =
             backup::encrypt_keys(&self.local.data_dir, &recipient).map_err(invalid_argument)?;
+
+        // The Raft log may lack early events, so purge it to make the new node receive a snapshot.
         raft::snapshot_and_purge(self.leader.raft()).await.map_err(Status::unavailable)?;
 
         // Record the join, which assigns the node's id. A retry skips the check of the address,
@@ -262,6 +269,8 @@ impl ClusterService for ClusterHandler {
         Ok(Response::new(v1::Empty {}))
     }
 
+    /// Removes a control plane node from the Raft cluster, and then records the removal in the log,
+    /// which makes the other nodes refuse it. A call that failed between the steps can be repeated.
     async fn remove_node(
         &self,
         request: Request<v1::NodeRequest>,
@@ -289,12 +298,13 @@ impl ClusterService for ClusterHandler {
                 let change = self.leader.raft().change_membership(removal, retain_as_learner);
                 self.change_membership(change).await?;
             }
-            // An earlier attempt changed the membership and failed before it shut the node out.
+            // The node is no Raft member, but the log still lists it. An earlier attempt therefore
+            // failed between the two steps, and only the second remains.
             Err(_) if self.leader.state().log.nodes.is_admitted(id) => {}
             Err(unknown_node) => return Err(unknown_node),
         }
 
-        // Shut the node out last, because the change of membership may need its vote.
+        // Record the removal last, because the change of membership may need the node's vote.
         let command = Command::Cluster(cluster::ClusterCommand::RemoveNode { id });
         self.leader.submit(caller.actor_name(), command).await.map_err(|e| to_status(&e))?;
         Ok(Response::new(v1::Empty {}))

@@ -38,7 +38,8 @@ fn sealing_purpose(digest: BindingDigest) -> String {
     format!("change {}", hex::encode(digest.0))
 }
 
-/// Returns the error that tells an author that their change awaits `approval`, and what to do next.
+/// Returns the error that tells an administrator that their configuration change still awaits
+/// `approval` by others, and what to do next.
 fn request_status_error(
     state: &writ_control_core::ControlState,
     at: writ_model::Timestamp,
@@ -48,7 +49,8 @@ fn request_status_error(
     let approvers =
         if request.quorum == 1 { "another administrator" } else { "two administrators" };
 
-    // The last vote makes most changes. A command that returns a secret must run again instead.
+    // Most changes take effect as soon as they are approved. A command that returns a secret, such
+    // as a token, must be run again by its author, so that nobody else receives the secret.
     let applies_on_approval = request.config().is_some_and(|change| change.applies_on_approval());
     let next_step = if applies_on_approval {
         "the change then takes effect"
@@ -77,8 +79,11 @@ fn request_status_error(
 }
 
 impl AdminHandler {
-    /// Submits a command. If it needs an approval that it lacks, requests that approval and fails.
-    /// `plan` is the caller's plan for a new policy.
+    /// Submits a command for `caller`, and returns its outcome.
+    ///
+    /// Some changes need a second administrator's approval. If `command` lacks it, this creates the
+    /// approval request and returns an error that tells the caller to wait. For a policy change,
+    /// `plan` is the report on its effects that the approvers will see.
     pub(crate) async fn submit_or_request_approval(
         &self,
         caller: &Caller,
@@ -87,8 +92,8 @@ impl AdminHandler {
     ) -> Result<CommandOutcome, Status> {
         let command = self.attach_proposed_command_to_vote(command)?;
 
-        // Read the policies before submitting. The diff must start from the set that the change's
-        // digest covers, which cannot be older than this one.
+        // The approvers of a policy change see a diff against the current policies. Read those
+        // before submitting, so that they are not newer than the ones that the approval covers.
         let policies_in_force = self.leader.state().policies.clone();
 
         // Submit the command. Only one that lacks an approval gets past this loop.
@@ -99,7 +104,9 @@ impl AdminHandler {
                 Err(SubmitError::Refused(Refusal::NeedsApproval(unapproved))) => break unapproved,
                 Err(error) => return Err(to_status(&error)),
             };
-            // Without an outcome, the command must run again to collect its secret.
+            // A retried call gets the stored outcome of its first attempt. `None` means that the
+            // attempt requested an approval, which is now granted, for a command that returns a
+            // secret such as a token. Only running the command produces that, so submit it again.
             if let Some(outcome) = self.resolve_retried_outcome(outcome)? {
                 return Ok(outcome);
             }
@@ -148,10 +155,15 @@ impl AdminHandler {
         Status::aborted("the request was just decided; see `writ approvals list --all`")
     }
 
-    /// Returns the result of a command. If this is the retry of a call that made an approval
-    /// request, the result depends on the request's state.
+    /// Decides what to answer when a submitted command has produced `outcome`.
     ///
-    /// `None` means that the command must run again, to collect its secret.
+    /// A retried call receives the stored outcome of its first attempt. If that attempt only
+    /// requested a second administrator's approval, the answer depends on what became of the
+    /// request:
+    ///
+    /// - `Ok(Some(_))`: the command is done, and this is its outcome.
+    /// - `Ok(None)`: the command is approved, and the caller must submit it again.
+    /// - `Err(_)`: the request is still pending, or has ended without approval.
     fn resolve_retried_outcome(
         &self,
         outcome: CommandOutcome,
@@ -170,7 +182,8 @@ impl AdminHandler {
             ApprovalStatus::Pending => {
                 Err(request_status_error(&state, self.leader.log_time(), approval))
             }
-            // The last vote has already made the change, so the retry succeeds with no new events.
+            // Most changes are made by the vote that completes the approval. Nothing is left to do,
+            // so the retry succeeds with no new events.
             ApprovalStatus::Used
                 if approval.request.config().is_some_and(|change| change.applies_on_approval()) =>
             {
@@ -181,7 +194,8 @@ impl AdminHandler {
                     awaited_approval: None,
                 }))
             }
-            // The change is approved, but only the command itself can return its secret.
+            // A command that returns a secret, such as a token, is not run by the vote, because
+            // only its author may receive the secret.
             ApprovalStatus::Granted | ApprovalStatus::Used => Ok(None),
             _ => Err(ended_error()),
         }
@@ -216,8 +230,8 @@ impl AdminHandler {
         tokio::task::spawn_blocking(diff).await.map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// Requests an approval for `command`. Returns the id of the new request, or that of an equal
-    /// request that is pending.
+    /// Asks other administrators to approve `command`, whose effect `unapproved` describes. Returns
+    /// the id of the new request, or that of an equal request that is already pending.
     async fn request_change_approval(
         &self,
         caller: &Caller,
@@ -241,8 +255,10 @@ impl AdminHandler {
         let id = parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
         let request = ApprovalCommand::RequestChange { id, change: unapproved };
 
-        // A retry of the command must find this request, and not run the command again after its
-        // approval. The request therefore takes over the command's deduplication key.
+        // Retried calls are recognized by a deduplication key. A retry of `command` must find this
+        // approval request, and not make the change a second time after the approval. The request
+        // is therefore submitted under the key that `command` has just used. `REQUEST` is a
+        // task-local value, and there is no key to reuse if it is not set.
         let _ = REQUEST.try_with(RequestId::reuse_last_dedup_key);
         let outcome = self
             .leader

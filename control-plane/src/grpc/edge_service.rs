@@ -277,6 +277,9 @@ impl EdgeService for EdgeHandler {
         Ok(Response::new(v1::ReportClassificationReply { epoch }))
     }
 
+    /// Handles an edge proxy's request to approve a statement, and returns the approval that covers
+    /// it. The reply's `is_granted` is true if the statement can use an approval granted in
+    /// advance.
     async fn request_approval(
         &self,
         request: Request<v1::ApprovalRequest>,
@@ -286,7 +289,8 @@ impl EdgeService for EdgeHandler {
         let claimed_id = wire.claimed_approval.clone();
         let request = Box::new(convert_approvals::parse_approval_request(wire)?);
 
-        // The edge either asks for a new approval or claims a granted template or script.
+        // The edge either asks for a new approval, or "claims" one that was granted in advance for
+        // a statement template or a script.
         let command = if claimed_id.is_empty() {
             let id = convert::parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
             approvals::ApprovalCommand::RequestApproval { id, request: request.clone() }
@@ -296,8 +300,9 @@ impl EdgeService for EdgeHandler {
         };
         self.submit(edge.clone(), command.into()).await?;
 
-        // Find the approval that the session now waits on. If no session waits, the request is
-        // matched with the open request that it repeats.
+        // The command may have added the session to an existing approval, so look up the one on
+        // which the session now waits. For SQL that runs later, no session waits, and the approval
+        // is found by its contents.
         let state = self.leader.state();
         let waiting = state.find_waiter(&edge, &request.idempotency_key, None);
         let is_granted = waiting.is_some_and(|(_, waiter)| waiter.session.is_claim);

@@ -77,15 +77,19 @@ fn refuse(status: Status) -> GrpcResponseFuture {
 }
 
 impl CallGuard {
-    /// Applies the rate limit and the size limit to `request`, and starts the call on this node or
-    /// on the leader. Returns the future response.
+    /// Applies the rate limit and the size limit to a gRPC `request`, and starts the call on this
+    /// node or on the Raft leader. Returns the future response.
+    ///
+    /// A connection is closed unless it authenticates in time, so this also marks the connection as
+    /// authenticated if the request has a valid machine proof or token, other than a delegation's.
     fn admit_and_route_request(
         &self,
         mut request: http::Request<Body>,
     ) -> Result<GrpcResponseFuture, Status> {
         let operation = operations::find(request.uri().path()).ok_or_else(unknown_method_error)?;
 
-        // A local call is authorized before its body is read, so it may have its full size.
+        // A `Local` call is always served by this node. It is authorized before its body is read,
+        // so it may have the operation's full size.
         if operation.routing == Routing::Local {
             self.check_rate_limit(operation, &request)?;
             self.keep_connection_if_authenticated(operation, &request);
@@ -94,11 +98,13 @@ impl CallGuard {
             return Ok(service.call(request));
         }
 
-        // Any other call may have been forwarded by another node on a client's behalf.
+        // Any other call is for the leader, so another node may have forwarded it. Determine the
+        // original client before the checks.
         self.forwarder.identify_client(&mut request)?;
         self.check_rate_limit(operation, &request)?;
         self.keep_connection_if_authenticated(operation, &request);
 
+        // The body may be buffered before it is authorized, so its limit depends on the sender.
         let size = self.size_limit_for_sender(operation, &request)?;
         let service = AuthorizingService { handlers: Arc::clone(&self.handlers), operation, size };
         let bytes_max = size.bytes() + MESSAGE_HEADER_BYTES;

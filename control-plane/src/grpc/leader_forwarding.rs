@@ -99,8 +99,11 @@ pub(crate) fn peer_certificate(request: &http::Request<Body>) -> Option<Certific
 }
 
 impl OriginalClient {
-    /// Identifies the client of `request` and stores it as an extension. C6: only a node that holds
-    /// the same `log` and has not been removed may forward requests for others.
+    /// Determines the original client of `request`, and stores it in the request's extensions.
+    ///
+    /// The client is the TLS peer, unless another control plane node has forwarded the request and
+    /// names the client in a header. Only a node of the same cluster may do that (C6): it must have
+    /// the log id `log`, and its node id must not be in `removed`.
     fn attach_to_request(
         request: &mut http::Request<Body>,
         log: &str,
@@ -241,8 +244,8 @@ impl LeaderForwarder {
         )
     }
 
-    /// Serves `request` with `service` if this node is the leader, and forwards it otherwise.
-    /// `bytes_max` limits a request body that is buffered.
+    /// Serves `request` with `service` if this node is the Raft leader, and forwards it to the
+    /// leader otherwise. `bytes_max` limits a request body that is buffered.
     pub(crate) fn serve_or_forward<S>(
         self: &Arc<Self>,
         mut service: S,
@@ -259,7 +262,8 @@ impl LeaderForwarder {
         // The only node of a cluster has nobody to forward to.
         if self.view.borrow().is_single_node() {
             return Box::pin(async move {
-                // A client may retry a call that has a request id, so that call is deduplicated.
+                // A client may retry a call that has a request id. `serve_single_node` recognizes
+                // such a retry, so that the call takes effect only once.
                 let is_retryable_call = !is_stream && request_id(request.headers()).is_some();
                 let answer = if is_retryable_call {
                     let served =
@@ -269,7 +273,8 @@ impl LeaderForwarder {
                     service.call(request).await
                 };
 
-                // While the response streams, other nodes may join and take over leadership.
+                // While the response streams, other nodes may join and take over leadership. This
+                // node's data may then be stale, so the response is aborted.
                 let leader_change =
                     forwarder.wait_for_leader_change(forwarder.connector.identity.id);
                 answer.map(|answer| abort_response_when(answer, leader_change, Arc::default()))
@@ -282,8 +287,11 @@ impl LeaderForwarder {
         })
     }
 
-    /// Has the leader answer `request`, and retries if leadership changes. If this node is the
+    /// Has the Raft leader answer `request`, and retries if leadership changes. If this node is the
     /// leader, `service` answers. `bytes_max` limits the body of a request that is not a stream.
+    ///
+    /// With `Routing::LeaderOrLocal`, this node answers by itself if no leader does, unless another
+    /// node has forwarded the request (`client.relayed`).
     async fn route_to_leader<S>(
         &self,
         mut service: S,
@@ -316,16 +324,25 @@ impl LeaderForwarder {
         };
         let deadline = Instant::now() + timeout;
 
-        let key = self.prepare_deduplication(&mut parts, &client, &body)?;
+        // All attempts carry the same key, so that the leader applies the request only once.
+        let dedup_key = self.prepare_deduplication(&mut parts, &client, &body)?;
         let answer = self
-            .retry_until_leader_replies(&mut service, &parts, &mut body, &key, &client, deadline)
+            .retry_until_leader_replies(
+                &mut service,
+                &parts,
+                &mut body,
+                &dedup_key,
+                &client,
+                deadline,
+            )
             .await;
 
-        // If no leader replied, this node answers where that is allowed.
+        // An answer that is still retryable means that no leader replied. The marker tells the
+        // local handler so.
         if may_serve_locally && is_retryable(&answer) {
             parts.extensions.insert(NoLeaderMarker);
             let request = http::Request::from_parts(parts, body.clone_or_take_body());
-            return Ok(self.serve_locally(&mut service, request, &key).await);
+            return Ok(self.serve_locally(&mut service, request, &dedup_key).await);
         }
         Ok(answer)
     }
@@ -353,8 +370,11 @@ impl LeaderForwarder {
         })
     }
 
-    /// Tries successive leaders until one replies or `deadline` is reached. `dedup_key` identifies
-    /// the request across the attempts.
+    /// Sends a request to the current Raft leader, which may be this node, and repeats it after a
+    /// failure that is retryable, until `deadline`. Returns the leader's answer or an error
+    /// response.
+    ///
+    /// `dedup_key` is the same for all attempts, so that the request takes effect only once.
     async fn retry_until_leader_replies<S>(
         &self,
         service: &mut S,
@@ -367,11 +387,13 @@ impl LeaderForwarder {
     where
         S: LocalService,
     {
-        let mut outcome = RetryOutcome::default();
+        // An attempt can take effect although it fails. The final error must then tell the client
+        // that the outcome is unknown, so failures are recorded here.
+        let mut failed_attempts = RetryOutcome::default();
         loop {
             let leader = match self.wait_for_leader(deadline, client.relayed).await {
                 Ok(leader) => leader,
-                Err(status) => return outcome.final_response(status.into_http()),
+                Err(status) => return failed_attempts.final_response(status.into_http()),
             };
 
             // Send the request. If the leader changes before it answers, the outcome is unknown.
@@ -400,11 +422,12 @@ impl LeaderForwarder {
                 return abort_response_when(answer, leader_change_or_stop, Arc::default());
             }
 
-            outcome.record_failure(&answer);
+            failed_attempts.record_failure(&answer);
             let is_stream = matches!(request_body, ForwardedBody::Stream(_));
-            // The forwarding node retries a relayed request itself, and a stream is never retried.
+            // A request that another node relayed is retried by that node. A streamed body has been
+            // consumed, so it cannot be sent again.
             if client.relayed || is_stream || Instant::now() >= deadline {
-                return outcome.final_response(answer);
+                return failed_attempts.final_response(answer);
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -419,10 +442,14 @@ impl LeaderForwarder {
         wait_until(self.view.clone(), another)
     }
 
-    /// Waits until `deadline` for a leader and returns its id. Returns this node only once it has
-    /// applied all writes acknowledged before its term.
+    /// Waits until `deadline` for a Raft leader that can serve a request, and returns its node id.
     ///
-    /// `relayed` is true if another node forwarded the request. It is then not forwarded again.
+    /// A node that believes it leads may have been replaced, or may not have applied its
+    /// predecessor's writes yet. This node's own id is therefore returned only after a majority has
+    /// confirmed it and it has caught up. `caught_up_term` remembers the last term in which it did.
+    ///
+    /// `relayed` is true if another node forwarded the request. It is then not forwarded again, and
+    /// this fails at once unless this node leads.
     async fn wait_for_leader(&self, deadline: Instant, relayed: bool) -> Result<u64, Status> {
         let mut view_updates = self.view.clone();
         loop {

@@ -89,10 +89,11 @@ pub(crate) fn new_unauthenticated_tracker(lifetime: Duration) -> Arc<Unauthentic
 /// An accepted TLS connection.
 pub(crate) type AcceptedTlsStream = EvictableConnection<PrefaceTimeout<TlsStream<TcpStream>>>;
 
-/// Decides how long a connection may stay open, from its client certificate. Returns `None` to close
-/// it at once.
+/// Decides from its client certificate how long a new TLS connection may stay open. Returns the
+/// stream wrapped so that it closes at that time, or `None` to close it at once.
 ///
-/// C6: a connection ends when a rotation replaces its CA, together with its unfinished requests.
+/// A certificate stops being trusted when a key rotation replaces its CA. Its connection then ends,
+/// together with its unfinished requests (C6).
 fn admit_connection(
     stream: TlsStream<TcpStream>,
     address: SocketAddr,
@@ -102,6 +103,8 @@ fn admit_connection(
 ) -> Option<AcceptedTlsStream> {
     let (_, tls_connection) = stream.get_ref();
     let chain = tls_connection.peer_certificates().unwrap_or_default().to_vec();
+
+    // Every client must start speaking HTTP/2 within `preface_timeout`.
     let stream = PrefaceTimeout::new(stream, preface_timeout);
 
     // A connection with a trusted certificate stays open for as long as that trust lasts.

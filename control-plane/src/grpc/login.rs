@@ -22,7 +22,8 @@ const DEFAULT_INVITATION_LIFETIME: DurationMs = DurationMs::from_seconds(24 * 60
 /// The key id of every login key in proofs.
 const LOGIN_KEY_ID: &str = "login";
 impl AdminHandler {
-    /// Issues an invitation for the principal that `request` names.
+    /// Issues an invitation, a one-time secret with which the user named in `request` can register
+    /// a login key.
     pub(crate) async fn invite_person(
         &self,
         request: tonic::Request<v1::InviteRequest>,
@@ -30,7 +31,9 @@ impl AdminHandler {
         let v1::InviteRequest { principal, valid_ms } = request.get_ref().clone();
         let principal: PrincipalId = parse_id("principal", &principal)?;
 
-        // A request that proves access to a control plane machine for this principal has no caller.
+        // The sender is normally a logged-in administrator. For recovery, it can instead prove that
+        // it runs on a control plane machine, with a proof that names the invited user. `caller` is
+        // then `None`.
         let caller = match request.extensions().get() {
             Some(RequestSender::Machine(invited)) if *invited == principal => None,
             _ => Some(auth::caller(&request)?),

@@ -100,6 +100,9 @@ impl MonitoringService for MonitoringRpcs {
         self.submit(&caller, MonitoringCommand::SetDisclosureIndex { settings }).await
     }
 
+    /// Authorizes and logs a search of the disclosure index, which records who saw which sensitive
+    /// values. The index holds keyed digests in place of the values, so the reply has the digests
+    /// that the caller must look up.
     async fn start_disclosure_search(
         &self,
         request: Request<v1::DisclosureSearchRequest>,
@@ -123,8 +126,8 @@ impl MonitoringService for MonitoringRpcs {
             ));
         }
 
-        // Log the search before revealing any digest. A retry is recognized by its whole request,
-        // so it cannot get digests for other values without a record.
+        // Log the search before revealing any digest. A retry is not logged again, but it must
+        // repeat the whole request, so it cannot get digests for other values without a record.
         self.submit(&caller, MonitoringCommand::RecordSearch { search, reason }).await?;
 
         // Each environment has its own key, so the values get one set of digests for each.

@@ -16,8 +16,11 @@ use crate::grpc::admin_handler::AdminHandler;
 use crate::operations::READERS;
 use crate::reviews::Examination;
 
-/// Lists the review items that the caller may see. `all` includes the closed items, and
-/// `with_usage` adds when each open item's membership was last needed.
+/// Lists the items of the access reviews that the caller may see. An item is one group membership
+/// that a reviewer must keep or end.
+///
+/// `all` includes the closed items. `with_usage` adds when each open item's membership was last
+/// needed, which is found by replaying the member's past statements.
 pub(super) async fn list(
     admin: &AdminHandler,
     caller: &Caller,
@@ -42,7 +45,8 @@ pub(super) async fn list(
     }
     listed.sort_by_key(|(id, group, _)| (*group, *id));
 
-    // Examining the usage can take seconds, and it concerns only open items.
+    // The replay can take seconds, and concerns only open items, so it is skipped if none is
+    // listed. `examine` returns `None` while it has no result yet.
     let needs_usage = with_usage && lists_open_item;
     let examination = if needs_usage { admin.reviews.examine().await } else { None };
     let usage_problem = match &examination {
@@ -100,8 +104,8 @@ impl<'a> ItemWriter<'a> {
         members.iter().all(|it| state.check_may_review(it, at, id, group).is_err())
     }
 
-    /// Converts the review item for the membership of `id` in `group` to its wire form, as the
-    /// caller sees it. Absent values become empty or zero.
+    /// Converts one item of an access review, the membership of `id` in `group`, to its wire form
+    /// as the caller sees it. Absent values become empty or zero.
     fn write_item(
         &mut self,
         id: &'a PrincipalId,
@@ -113,14 +117,16 @@ impl<'a> ItemWriter<'a> {
         let decision = item.decision.as_ref();
         let status = state.review_status(id, item);
 
-        // A waiting item is in the caller's inbox if the caller may decide it and it is not left to
-        // other reviewers.
+        // The caller's inbox shows the undecided items that the caller may decide. An administrator
+        // may decide any item, so `is_for_caller` excludes those that the group's own reviewers can
+        // handle.
         let reviewer = ActorName::Principal(caller.clone());
         let refusal = state.check_may_review(&reviewer, now, id, group).err();
         let is_in_callers_inbox =
             status == ItemStatus::Waiting && refusal.is_none() && self.is_for_caller(id, group);
 
-        // An open item shows its current usage. Otherwise, the usage comes from the decision.
+        // The usage tells whether and when the member last needed the group. An open item takes it
+        // from the latest analysis. Otherwise, it is the usage that was stored with the decision.
         let finding = match self.examination {
             Some(examination) if status.is_open() => examination.find(id, group),
             _ => None,

@@ -83,11 +83,12 @@ pub(crate) struct WaiterKey {
     pub(crate) id: ApprovalId,
 }
 
-/// Streams an approval as one session sees it: the current status, then each change until it is
-/// final. Other sessions joining or leaving do not count as changes.
+/// Streams the progress of an approval to the edge proxy of one database session that waits for it
+/// (a "waiter"): first the current status, then each change until the status is final. Other
+/// sessions joining or leaving do not count as changes.
 pub(crate) fn stream_waiter_status(
     mut waiter_key: WaiterKey,
-    mut state: watch::Receiver<Arc<ControlState>>,
+    mut state_updates: watch::Receiver<Arc<ControlState>>,
     stop: CancellationToken,
 ) -> WatchStream<v1::Approval> {
     let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
@@ -95,7 +96,7 @@ pub(crate) fn stream_waiter_status(
         let mut sent_progress: Option<(ApprovalId, ApprovalStatus, usize)> = None;
         loop {
             // The stream ends if the session is no longer among the waiters of any approval.
-            let current = Arc::clone(&state.borrow_and_update());
+            let current = Arc::clone(&state_updates.borrow_and_update());
             let waiting =
                 current.find_waiter(&waiter_key.edge, &waiter_key.key, Some(&waiter_key.id));
             let Some((approval, waiter)) = waiting else { return };
@@ -109,12 +110,16 @@ pub(crate) fn stream_waiter_status(
                 if !is_sent || waiter.status.is_final() {
                     return;
                 }
-                // The next search starts at the approval in which the session was last seen.
+                // A waiter can be moved to a follow-up approval, so the next search starts at the
+                // approval in which it was last seen.
                 waiter_key.id = approval.id.clone();
                 sent_progress = Some(progress);
             }
 
-            if !wait_for_change(&mut state, &sender, None, &stop).await {
+            let token_expires_at = None;
+            let keep_streaming =
+                wait_for_change(&mut state_updates, &sender, token_expires_at, &stop).await;
+            if !keep_streaming {
                 return;
             }
         }
@@ -166,8 +171,11 @@ struct ApprovalChanges {
 }
 
 impl ApprovalChanges {
-    /// Returns the visible approvals whose progress has changed since the last call. The first call
-    /// returns the pending ones.
+    /// Returns the approvals that a watching client must be sent for the new `state`.
+    ///
+    /// The first call returns the pending approvals. Later calls return those whose progress (the
+    /// status, the votes or the number of waiting sessions) has changed. Approvals that
+    /// `is_visible` rejects are left out.
     fn collect_updates(
         &mut self,
         state: &ControlState,
@@ -185,6 +193,8 @@ impl ApprovalChanges {
             let doublings = waiting_count.checked_ilog2().unwrap_or_default();
             let progress = (approval.status, count_votes_and_confirmations(approval), doublings);
 
+            // The first call also remembers the approvals that it does not report, so that they do
+            // not look changed in the next call.
             let previous_progress = self.last_progress.insert(approval.id.clone(), progress);
             let is_wanted = self.has_seen_a_state || approval.status == ApprovalStatus::Pending;
             if is_wanted && previous_progress != Some(progress) {
@@ -211,10 +221,11 @@ pub(crate) struct EventStreamParams {
     pub(crate) permit: EventStreamPermit,
 }
 
-/// Streams the event log for as long as the reader is authorized.
+/// Streams the event log to the principal `reader`, starting at event `from`, for as long as the
+/// reader is authorized. With `follow`, the stream waits for new events at the end of the log.
 pub(crate) fn stream_events(
     EventStreamParams { store, from, follow, reader, permit }: EventStreamParams,
-    mut state: watch::Receiver<Arc<ControlState>>,
+    mut state_updates: watch::Receiver<Arc<ControlState>>,
     authorization: StreamAuthorization,
     stop: CancellationToken,
 ) -> WatchStream<v1::Event> {
@@ -224,7 +235,7 @@ pub(crate) fn stream_events(
         let _permit = permit;
         let mut next_seq = EventSeq(from.0.max(1));
         loop {
-            let current = Arc::clone(&state.borrow_and_update());
+            let current = Arc::clone(&state_updates.borrow_and_update());
             let page = match read_authorized_page(&store, next_seq, &current, &authorization) {
                 Ok(page) => page,
                 Err(status) => {
@@ -248,8 +259,13 @@ pub(crate) fn stream_events(
 
             // An empty page means that the reader has caught up with the log.
             if page.is_empty() {
+                if !follow {
+                    return;
+                }
                 let deadline = Some(authorization.expires_at);
-                if !follow || !wait_for_change(&mut state, &sender, deadline, &stop).await {
+                let keep_streaming =
+                    wait_for_change(&mut state_updates, &sender, deadline, &stop).await;
+                if !keep_streaming {
                     return;
                 }
             }
@@ -277,7 +293,8 @@ fn read_authorized_page(
     Ok(page)
 }
 
-/// Streams the events up to `end` in their stored form.
+/// Streams the event log from its start up to event `end`, in pages of events as they are stored. A
+/// read error is sent as the last item of the stream.
 pub(crate) fn stream_stored_events(
     store: Arc<RaftStore>,
     end: EventSeq,
@@ -288,14 +305,11 @@ pub(crate) fn stream_stored_events(
     tokio::spawn(async move {
         let mut last_sent = EventSeq(0);
         while last_sent < end {
-            let mut event_count = 0;
             let page = match store.read_raw_events(last_sent, end, EVENT_BATCH_BYTES_MAX) {
-                Ok(events) => {
-                    event_count = events.len() as u64;
-                    Ok(v1::StoredEvents { events, end: end.0 })
-                }
+                Ok(events) => Ok(v1::StoredEvents { events, end: end.0 }),
                 Err(error) => Err(Status::internal(error.to_string())),
             };
+            let event_count = page.as_ref().map_or(0, |page| page.events.len() as u64);
 
             let is_sent = tokio::select! {
                 sent = sender.send(page) => sent.is_ok(),

@@ -125,13 +125,18 @@ pub(crate) struct BatchWriter {
     pub(crate) peer_level: PeerFeatureLevel,
 }
 
-/// Decides one command on `head`. Returns its outcome, its chained events and the resulting state.
+/// Computes the effect of one command on `head`, the state after the commands before it. Nothing is
+/// committed yet.
+///
+/// Returns the outcome for the caller, the command's events linked into the log's hash chain, and
+/// the state after those events. Fails if the command is refused.
 fn decide_one(
     head: &Arc<ControlState>,
     queued: &QueuedCommand,
     peer_level: &PeerFeatureLevel,
 ) -> Result<(CommandOutcome, Vec<EventEnvelope>, Arc<ControlState>), SubmitError> {
-    // The policies were compiled before the command was queued, so the check returns that result.
+    // `decide` validates the command and returns its events. It may ask whether new policies
+    // compile. That is slow, so it was done before the command was queued.
     let submission = &queued.submission;
     let check_policies = |_: &[PolicyFile]| match &queued.policy_check {
         Some(result) => result.clone(),
@@ -144,7 +149,8 @@ fn decide_one(
         chain_events(head, submission, events.clone())?
     };
 
-    // The log's format level may rise only as far as all other nodes support.
+    // An event of a newer format is preceded by `LevelRaised`. The other nodes must be able to read
+    // it, so the level may rise only as far as all of them support.
     if let Some(first) = envelopes.first()
         && let Event::LevelRaised { level, .. } = &first.event
     {
@@ -188,7 +194,11 @@ fn reauthorize_retry(
     }
 }
 
-/// Decides commands from the front of `waiting` until the batch is full.
+/// Takes commands from the front of `waiting` until the batch is full, and computes the events and
+/// the answer of each. The batch is later committed as one Raft entry.
+///
+/// Each command sees `decided.head`, which is `state` plus the events of the commands before it.
+/// `remembered` has the outcomes of earlier commands, with which retries are answered.
 fn decide_batch(
     state: Arc<ControlState>,
     clock: &LogClock,
@@ -204,6 +214,9 @@ fn decide_batch(
     while batch_bytes < BATCH_BYTES_MAX {
         let Some(mut queued) = waiting.pop_front() else { break };
         queued.submission.at = clock.time(decided.head.log.at);
+
+        // Count the leading commands that rely on nothing uncommitted. If they cause no events,
+        // their answers stay valid even if the commit fails.
         if is_independent_of_batch(&queued, &decided) {
             decided.independent_count += 1;
         }
@@ -266,10 +279,12 @@ fn entry_for_retries(
 }
 
 impl BatchWriter {
-    /// Decides and commits queued commands in batches, until all senders of `queue` are dropped.
+    /// The single task that writes to the log. It takes queued commands in batches, computes
+    /// ("decides") their events, commits those through Raft, and replies. Runs until all senders of
+    /// `queue` are dropped.
     pub(crate) async fn run(self, mut queue: mpsc::Receiver<QueuedCommand>) {
         let mut waiting = VecDeque::new();
-        let mut attempts = 0;
+        let mut superseded_count = 0;
         loop {
             // Take new commands only when the earlier ones are done. Zero means a closed queue.
             if waiting.is_empty() {
@@ -281,6 +296,7 @@ impl BatchWriter {
                 waiting.extend(received);
             }
 
+            // A batch has a size limit, so some commands may be left for the next one.
             let Some((decided, undecided)) = self.decide_next_batch(waiting).await else {
                 tracing::error!(
                     "deciding a batch of commands panicked; their senders are told that the outcome is unknown"
@@ -290,15 +306,16 @@ impl BatchWriter {
             };
             waiting = undecided;
 
-            let is_last_attempt = attempts == ATTEMPTS_MAX;
+            let is_last_attempt = superseded_count == ATTEMPTS_MAX;
             if let Some(superseded) = self.commit_and_reply(decided, is_last_attempt).await {
-                // Another batch was applied first, so these commands must be decided again.
-                attempts += 1;
+                // Another batch was applied first, so this one was computed from an outdated state
+                // and had no effect. Put its commands back at the front, in their order.
+                superseded_count += 1;
                 for command in superseded.into_iter().rev() {
                     waiting.push_front(command);
                 }
             } else {
-                attempts = 0;
+                superseded_count = 0;
             }
         }
     }
@@ -330,8 +347,11 @@ impl BatchWriter {
         }
     }
 
-    /// Commits a batch, then replies to its commands. If the batch was superseded, returns the
-    /// commands so that they are decided again. On the last attempt, they fail instead.
+    /// Commits a batch of commands through Raft, then sends each command's answer to its caller.
+    ///
+    /// Returns `None` once all commands are answered. A batch is "superseded" if another was
+    /// applied after its events were computed, and then has no effect. In that case this returns
+    /// the unanswered commands for another attempt, unless `is_last_attempt` makes them fail.
     async fn commit_and_reply(
         &self,
         decided: DecidedBatch,
@@ -344,6 +364,8 @@ impl BatchWriter {
         let written = if is_empty {
             Ok(ApplyOutcome::Done)
         } else {
+            // `head` is the state after the batch. The state machine can take it from this slot
+            // instead of applying the events again.
             self.prepared.put(head);
             self.propose(batch).await
         };
@@ -359,8 +381,9 @@ impl BatchWriter {
             Err(error) => Some(error),
         };
 
-        // If the commit failed, an answer is still valid for a command that was decided on
-        // committed state and changed nothing.
+        // If the commit failed, the error replaces every answer that relied on the batch. The first
+        // `independent_count` commands saw only committed state, so their answers stay valid unless
+        // they caused events.
         for (index, (queued, mut answer)) in commands.into_iter().enumerate() {
             let has_events = answer.as_ref().is_ok_and(|outcome| !outcome.events.is_empty());
             let depends_on_commit = index >= independent_count || has_events;

@@ -174,8 +174,10 @@ impl LeaderHandle {
         outcome
     }
 
-    /// Decides a command of a node or of the system. An unexpected refusal is logged and raises an
-    /// alert, subject to a rate limit.
+    /// Submits a command of a node or of the system, and returns its outcome.
+    ///
+    /// No person sees the refusal of such a command. An unexpected refusal is therefore also
+    /// recorded in the event log and raises an alert, subject to a rate limit.
     async fn submit_unattended(
         &self,
         actor: ActorName,
@@ -298,10 +300,12 @@ impl LeaderHandle {
         Ok(outcome)
     }
 
-    /// Compiles the policies in a command. This can take seconds, so it happens before the command
-    /// is queued and delays no other command.
+    /// Checks that the policies in a command compile. This can take seconds, so it happens before
+    /// the command is queued and delays no other command. The result is one of:
     ///
-    /// Returns `None` if the command has no policies, and otherwise the compiler's result.
+    /// - `Ok(None)`: the command has no policies.
+    /// - `Ok(Some(result))`: the compiler's verdict, with its error message if it failed.
+    /// - `Err(_)`: the command is refused, and nothing was compiled.
     pub(crate) async fn compile_policies(
         &self,
         submission: &Submission,
@@ -321,7 +325,8 @@ impl LeaderHandle {
             return Err(refusal.into());
         }
 
-        // Authorize first, so that an unauthorized caller cannot trigger a compilation.
+        // An unauthorized caller must not be able to trigger a compilation, so first check the
+        // command as if its policies compiled. One that only lacks an approval is compiled too.
         match decide(&self.state(), submission, &|_| Ok(())) {
             Ok(_) | Err(Refusal::NeedsApproval(_)) => {}
             Err(refusal) => return Err(refusal.into()),

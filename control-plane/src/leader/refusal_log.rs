@@ -58,7 +58,11 @@ pub(crate) fn command_name(command: &Command) -> String {
 }
 
 impl RefusalRateLimiter {
-    /// Returns the command that records a refusal, or `None` if `who` has reached the rate limit.
+    /// Returns the command that records in the event log that `who` was refused `command`, or
+    /// `None` if the refusal must not be recorded.
+    ///
+    /// To keep a sender from flooding the log, only a limited number of its refusals is recorded in
+    /// each time window. The others are counted, and the next record reports their number.
     pub(crate) fn refusal_command_if_under_limit(
         &self,
         who: &str,

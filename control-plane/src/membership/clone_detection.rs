@@ -16,8 +16,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for the reply.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Waits until a different process answers as this node at its registered address, and returns that
-/// address.
+/// Detects that another process runs under this node's id, as after a machine was cloned.
+///
+/// `process` is this process's random id. The node keeps probing the address that the cluster has
+/// registered for it. This returns that address once a probe is answered with another id.
 pub(crate) async fn wait_for_duplicate_node(
     leader: &LeaderHandle,
     connector: &PeerConnector,
@@ -27,7 +29,8 @@ pub(crate) async fn wait_for_duplicate_node(
     let id = connector.identity.id;
 
     loop {
-        // The only node of a cluster does not probe. Nor does a node without a usable address.
+        // The only node of a cluster does not probe, nor does a node without a usable address. Both
+        // wait until the cluster changes.
         let view = view_updates.borrow_and_update().clone();
         let address = if view.is_single_node() { None } else { view.nodes.get(&id) };
         let Some(channel) = address.and_then(|address| connector.channel(id, address).ok()) else {

@@ -48,7 +48,10 @@ struct EdgeWatcher {
 }
 
 impl EdgeWatcher {
-    /// Returns the commands that report new audit gaps, silent edges and recovered edges.
+    /// Returns the commands that report new problems of edge proxies: an edge has lost audit
+    /// records (a "gap"), has stopped reporting ("silent"), or is reporting again.
+    ///
+    /// `state` has what was already reported, and `fleet` has the edges' latest heartbeats.
     fn due_alerts(
         &mut self,
         state: &writ_control_core::ControlState,
@@ -73,8 +76,9 @@ impl EdgeWatcher {
                 commands.push(NotificationCommand::ReportGap { edge: name.clone(), at: gap_at });
             }
 
-            // An edge is silent if it has had time to connect but has no recent report. A drained
-            // edge is expected to stop.
+            // `expected_since` has the time at which this task first saw the edge. An edge is
+            // silent if it has had time to connect since then but has no recent report. A drained
+            // edge is being shut down, so its silence is expected.
             let first_expected_at = *self.expected_since.entry(name.clone()).or_insert(now);
             let had_time_to_connect = now.since(first_expected_at) > EDGE_SILENCE_TIMEOUT;
             let is_reporting = last_seen.is_some_and(|at| now.since(at) <= EDGE_SILENCE_TIMEOUT);

@@ -34,8 +34,11 @@ pub(super) async fn client_for(url: &Url, allow_private: bool) -> Result<Client,
         .map_err(http_client::describe_error)
 }
 
-/// Posts a JSON document. Fails unless the status is a success. `allow_private` permits private
-/// addresses, and `now` is needed to interpret a `Retry-After` date.
+/// Posts a JSON notification to `url`. `allow_private` permits private addresses, and `now` is
+/// needed to interpret a `Retry-After` date.
+///
+/// Any status but a success is an error. `Refused` means that this message will never be accepted.
+/// An error made from a string (`.into()`) is `Temporary`, so the message is retried.
 pub(super) async fn post(
     url: Url,
     allow_private: bool,
@@ -63,7 +66,8 @@ pub(super) async fn post(
         }
         // The target has asked for another attempt after a pause.
         (_, Some(pause)) => Err(DeliveryError::Temporary(problem, pause)),
-        // These can depend on the message: a firewall answers 403 to a summary that looks like SQL.
+        // These statuses can be caused by the message itself, so a retry would fail again. For
+        // example, a firewall answers 403 to a summary that looks like SQL.
         (400 | 403 | 406 | 409 | 413 | 415 | 422 | 451, None) => {
             Err(DeliveryError::Refused(problem))
         }

@@ -194,8 +194,12 @@ fn is_permanent_rejection(error: &SmtpError) -> bool {
         && !["authentication required", "too many recipients"].iter().any(|it| text.contains(it))
 }
 
-/// Runs one mail transaction. The answer for one recipient does not affect the others (RFC 5321,
-/// section 3.3). `finished` collects the recipients that need no further attempt.
+/// Sends `mail` in one SMTP transaction to those of its recipients that are not in `finished`.
+///
+/// The server answers for each recipient separately (RFC 5321, section 3.3). A recipient that needs
+/// no further attempt is added to `finished`, with `None` if it got the mail and with the refusal
+/// if it was rejected permanently. If any recipient failed temporarily, this returns an error, so
+/// that the caller tries again for the rest.
 async fn run_smtp_transaction(
     server: &mut AsyncSmtpConnection,
     mail: &Message,

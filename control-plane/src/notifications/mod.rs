@@ -233,8 +233,11 @@ impl Notifier {
         }
     }
 
-    /// Sends the channel's messages for each event after `delivered`, and advances `delivered`.
+    /// Follows the event log, and sends the notifications that each event causes on `channel`.
     /// Returns only on an error.
+    ///
+    /// `delivered` is the cursor: the last event that has been handled. It advances with each
+    /// event, and is saved in the replicated log so that another leader can continue from it.
     async fn deliver_from_cursor(
         &self,
         channel: &Channel,
@@ -255,7 +258,8 @@ impl Notifier {
             // Deliver the messages of each event, in the order of the log.
             let mut has_sent = false;
             for envelope in page.iter().take_while(|envelope| envelope.seq <= state.last) {
-                // The latest state has the messages that earlier events of this page have posted.
+                // Use the latest state and not `state`. An earlier event of this page may have
+                // posted a Slack message, which this event must update instead of posting again.
                 let deliveries = plan_deliveries(&self.leader.state(), channel, envelope);
                 for delivery in deliveries {
                     self.deliver_with_retry(channel, &delivery, envelope, &mut progress).await;

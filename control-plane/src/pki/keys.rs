@@ -67,7 +67,11 @@ fn encryption_seeds<'a>(
 }
 
 impl KeySet {
-    /// Builds the key set in which `generations` have the roles that `in_use` gives them.
+    /// Builds the set of keys that a node works with.
+    ///
+    /// Each key rotation creates a generation of keys. `in_use` names the `current` one, which
+    /// signs, the `overlapping` earlier ones, which are still trusted, and the `staged` one, which
+    /// is about to become current. Fails if the current one is not among `generations`.
     fn new(
         in_use: KeysInUse,
         generations: Vec<Arc<KeyGeneration>>,
@@ -93,8 +97,9 @@ impl KeySet {
         let mut trusted = vec![current];
         trusted.extend(in_use.overlapping.iter().filter_map(find_generation));
 
-        // Values in the log must decrypt with any generation, but those that clients hold only with
-        // a trusted one.
+        // Encrypted values stay in the log for ever, so every generation may decrypt them. Values
+        // that clients hold must stop working with their key, so only trusted generations decrypt
+        // those. The current generation comes first in both lists.
         let every_seed = encryption_seeds(std::iter::once(current).chain(&generations));
         let trusted_seeds = encryption_seeds(trusted.iter().copied());
         let failed = |_| CaError::Authority("could not derive the encryption keys".to_owned());
@@ -106,6 +111,8 @@ impl KeySet {
             password_sealer: PasswordSealer::new(&every_seed).map_err(failed)?,
             stored_values: ValueSealer::new(&every_seed, random.clone()).map_err(failed)?,
             client_values: ValueSealer::new(&trusted_seeds, random.clone()).map_err(failed)?,
+            // Control plane nodes need a certificate from the current CA. Edges and lakes may still
+            // have one from an overlapping CA.
             member_verifier: client_verifier(std::iter::once(current))?,
             fleet_verifier: client_verifier(trusted.iter().copied())?,
             in_use,

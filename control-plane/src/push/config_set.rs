@@ -188,17 +188,19 @@ impl ConfigSet {
         steps.iter().flat_map(|step| &step.revoked_principals).collect()
     }
 
-    /// Returns the messages that update a node of this environment from version `held` to this set.
-    /// They are encoded once for all nodes that hold the same version. Returns `None` if the
-    /// encoding task fails.
+    /// Returns the messages that update a node from the configuration version `held` to this one:
+    /// the changes since `held` if they are still known, and a full snapshot otherwise.
+    ///
+    /// Many nodes hold the same version, so the messages are cached by starting version. Returns
+    /// `None` if the encoding task fails.
     pub(crate) async fn encoded_update_since(
         self: &Arc<Self>,
         held: Option<ConfigSetVersion>,
         keys: &Arc<ControlPlaneKeys>,
         now: Timestamp,
     ) -> Option<EncodedFrames> {
-        // A node whose version is not in the delta history gets a full snapshot.
-        let from = held.filter(|held| self.deltas_since(held).is_some());
+        // `None` selects the full snapshot.
+        let delta_base = held.filter(|held| self.deltas_since(held).is_some());
 
         // The cached messages contain a signature. Start a new cache if that signature is too old
         // or was made with another key.
@@ -215,7 +217,7 @@ impl ConfigSet {
             SignedMessageCache { at: now, signed, messages: HashMap::new() }
         });
 
-        if let Some(cached) = cache.messages.get(&from) {
+        if let Some(cached) = cache.messages.get(&delta_base) {
             return Some(Arc::clone(cached));
         }
 
@@ -223,9 +225,9 @@ impl ConfigSet {
         let set = Arc::clone(self);
         let signed = cache.signed.clone();
         let encoding =
-            tokio::task::spawn_blocking(move || set.encode_snapshot_or_delta(from, signed));
+            tokio::task::spawn_blocking(move || set.encode_snapshot_or_delta(delta_base, signed));
         let encoded = encoding.await.ok()?;
-        cache.messages.insert(from, Arc::clone(&encoded));
+        cache.messages.insert(delta_base, Arc::clone(&encoded));
         Some(encoded)
     }
 
@@ -376,7 +378,8 @@ fn put_classifications(
     }
 }
 
-/// Adds to `config` the secrets that the edges of `environment` need.
+/// Adds to `config` the secrets that the edge proxies of `environment` need: those for checking the
+/// passwords of services, and the key for recording which sensitive values were disclosed.
 fn add_edge_secrets(
     config: &mut EdgeConfig,
     keys: &ControlPlaneKeys,
@@ -395,6 +398,9 @@ fn add_edge_secrets(
         .filter(|(_, passwords)| applies_here(passwords))
         .map(|(id, passwords)| (id.clone(), sealer.decrypt_verifiers(id, passwords, environment)))
         .collect();
+
+    // An edge answers a login for an unknown name with a mock salt that it derives from this
+    // secret, so that a client cannot tell which names have passwords.
     config.mock_salts =
         if config.passwords.is_empty() { None } else { Some(sealer.mock_salt_secret()) };
 

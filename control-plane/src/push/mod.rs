@@ -69,8 +69,11 @@ fn published_nodes<'a>(
 }
 
 impl ConfigFeed {
-    /// Updates the fields that are cheap to compute. Returns true if the environment's nodes must
-    /// be notified. A vote or another node's certificate renewal does not notify them.
+    /// Brings this feed, the data published to the nodes of `environment`, up to date with `state`.
+    /// Returns true if those nodes must be notified now.
+    ///
+    /// The full configuration set is expensive to build, so it is only marked as `outdated` here.
+    /// Changes that the nodes do not see, such as a vote, cause no notification.
     fn refresh(&mut self, state: &ControlState, environment: Option<&EnvironmentName>) -> bool {
         let mut must_notify = false;
 
@@ -92,7 +95,8 @@ impl ConfigFeed {
             self.departed_nodes = state.departed_nodes.clone();
         }
 
-        // Edges receive the approved templates of their environment. Lakes have no environment.
+        // Edges receive the templates (statements approved in advance) of their environment, which
+        // the feed keeps in `changes`. Lakes have no environment, and receive none.
         if !self.approvals.ptr_eq(&state.approvals) {
             if let Some(environment) = environment {
                 let changes = convert_approvals::approved_templates_to_proto(state, environment);
@@ -179,27 +183,36 @@ impl ConfigPublisher {
         oldest.map(|(_, environment)| environment.clone())
     }
 
-    /// Publishes updates until the state channel closes.
-    pub(crate) async fn run(self: Arc<Self>, mut state: watch::Receiver<Arc<ControlState>>) {
+    /// Publishes the configuration to subscribed nodes as the state changes, until the state
+    /// channel closes.
+    ///
+    /// Each environment has a feed. Small updates go into the feeds at once. A full configuration
+    /// set is slow to build, so its build runs concurrently with this loop, one at a time.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        mut state_updates: watch::Receiver<Arc<ControlState>>,
+    ) {
         let mut running_build = None;
-        let mut recent = VecDeque::<Arc<ControlState>>::new();
+        let mut recent_states = VecDeque::<Arc<ControlState>>::new();
 
         loop {
-            // Keep the latest state of each of the most recent epochs.
-            let current = Arc::clone(&state.borrow_and_update());
-            recent.pop_back_if(|last| last.epoch == current.epoch);
-            if recent.len() == RECENT_EPOCHS_MAX {
-                recent.pop_front();
+            // Keep the latest state of each recent epoch (configuration version). A build uses them
+            // to compute the changes since the versions that nodes may hold.
+            let current = Arc::clone(&state_updates.borrow_and_update());
+            recent_states.pop_back_if(|last| last.epoch == current.epoch);
+            if recent_states.len() == RECENT_EPOCHS_MAX {
+                recent_states.pop_front();
             }
-            recent.push_back(Arc::clone(&current));
+            recent_states.push_back(Arc::clone(&current));
 
-            // Build one set at a time. Later changes go into the next set, and a node's removal is
-            // published without waiting for a build.
-            let outdated = self.refresh_feeds(&current);
+            // Publish the small updates, such as a node's removal, without waiting for a build.
+            // `refresh_feeds` also picks the feed whose set is most out of date, if any.
+            let feed_to_rebuild = self.refresh_feeds(&current);
             if running_build.is_none()
-                && let Some(environment) = outdated
+                && let Some(environment) = feed_to_rebuild
             {
-                running_build = Some(Box::pin(self.build_and_publish(environment, recent.clone())));
+                running_build =
+                    Some(Box::pin(self.build_and_publish(environment, recent_states.clone())));
             }
 
             // Drive the build until it ends, the state changes or a node subscribes.
@@ -211,13 +224,17 @@ impl ConfigPublisher {
             };
             tokio::select! {
                 () = build_finished => running_build = None,
-                changed = state.changed() => if changed.is_err() { return },
+                changed = state_updates.changed() => if changed.is_err() { return },
                 () = self.subscribed.notified() => {}
             }
         }
     }
 
-    /// Builds and publishes the set for the last of the `recent` states.
+    /// Builds the configuration set of `environment` for the newest of the `recent` states, and
+    /// publishes it to the environment's nodes. `recent` has one state for each recent epoch
+    /// (configuration version), oldest first.
+    ///
+    /// After a failure this only pauses, and the caller starts the build again.
     async fn build_and_publish(
         &self,
         environment: Option<EnvironmentName>,
@@ -227,8 +244,9 @@ impl ConfigPublisher {
         let ConfigFeed { set: published, is_idle, .. } = feed.unwrap_or_default();
         let Some(state) = recent.pop_back() else { return };
 
-        // A feed that was idle, as on a new leader, also builds the epochs that it missed. Nodes
-        // that hold one of them can then get a delta instead of a snapshot.
+        // A feed is idle if it has had no subscribers, as on a new leader, and so has skipped
+        // epochs that nodes may hold. Keep those states, so that they are built too and such nodes
+        // get only the changes instead of a snapshot. An active feed needs none of them.
         let published_epoch = published.as_ref().map(|set| set.version().epoch);
         recent.retain(|missed| is_idle && Some(missed.epoch) > published_epoch);
         let is_scim_sync =
@@ -246,6 +264,8 @@ impl ConfigPublisher {
             feed.send_modify(|feed| feed.replace_config_set(set, environment.as_ref()));
         }
 
+        // An identity provider's sync (SCIM) changes one user per request. Pause, so that the next
+        // set covers many of them.
         if is_scim_sync {
             self.pause_for_more_scim_changes().await;
         }

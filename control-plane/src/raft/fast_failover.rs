@@ -15,8 +15,11 @@ use crate::raft::peer_tracker::PeerTracker;
 /// node's.
 const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Monitors the leader for as long as Raft runs. A false alarm is harmless: the election starts
-/// with a pre-vote, which no node grants while it hears from a leader.
+/// Starts a Raft election early when the leader is known to be down. Runs as long as Raft does.
+///
+/// Once the leader has been silent for `lease`, this follower probes it, and starts an election if
+/// the probe fails promptly. A false alarm is harmless: the election starts with a pre-vote, which
+/// no node grants while it hears from a leader.
 pub(super) async fn monitor_leader(
     raft: Raft,
     network: PeerNetwork,
@@ -27,6 +30,7 @@ pub(super) async fn monitor_leader(
     loop {
         let leader = followed_leader(&metrics.borrow_and_update());
         let wait = match leader {
+            // This node follows no leader, so it waits until Raft's state changes.
             None => Duration::MAX,
             // Nothing is done until the leader has been silent for the whole lease.
             Some((id, _)) if peers.time_since_leader_contact(id) < lease => {

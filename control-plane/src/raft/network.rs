@@ -178,7 +178,10 @@ impl PeerRaftClient {
         self.network.connector.call_header(self.id)
     }
 
-    /// Sends the next request. Returns its reply, and true if all entries were accepted.
+    /// Takes the next AppendEntries request from `requests`, and sends it to the follower.
+    ///
+    /// Returns the reply, and a flag that is true if the follower accepted all entries. Returns
+    /// `None` if `requests` has ended.
     async fn send_next_append_request(
         &self,
         requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
@@ -189,7 +192,8 @@ impl PeerRaftClient {
             let previous_id = request.prev_log_id;
             let last_id = request.entries.last().map(|entry| entry.log_id).or(previous_id);
 
-            // A request without entries only announces a commit, so a newer one can replace it.
+            // A request without entries only announces the commit index, which a newer request
+            // carries too. If one arrives before the reply, start over with that request.
             let reply = if request.entries.is_empty() {
                 match self.send_commit_notification(request, requests, &option).await {
                     ControlFlow::Break(reply) => reply,
@@ -203,6 +207,7 @@ impl PeerRaftClient {
             };
 
             // The node accepted everything if the last entry that it reports is the last one sent.
+            // The outer `Result` is the transport's, and the inner one is the follower's answer.
             let reply = reply.map(|reply| reply.into_stream_result(previous_id, last_id));
             let is_fully_accepted =
                 matches!(&reply, Ok(Ok(last_accepted)) if *last_accepted == last_id);
@@ -210,12 +215,14 @@ impl PeerRaftClient {
         }
     }
 
-    /// Sends a request without entries. Returns `Break` with its reply, or `Continue` with the
-    /// next of `requests` if that arrives first.
+    /// Sends a Raft request that has no entries, and so only tells the follower the commit index.
     ///
-    /// The next entries do not wait for the reply, which would add a cross-region round trip to
-    /// every write. That reply is then dropped: Raft would count it for every request issued up to
-    /// the same entry, and believe that the node heard from the leader later than it did.
+    /// Returns `Break` with the reply. If the next of `requests` arrives first, returns `Continue`
+    /// with that request, because making new entries wait for this reply would add a round trip to
+    /// every write.
+    ///
+    /// The late reply is then dropped. Raft would take it as the answer to later requests too, and
+    /// believe that the follower heard from the leader more recently than it did.
     async fn send_commit_notification(
         &self,
         request: AppendEntriesRequest<Types>,
@@ -225,8 +232,8 @@ impl PeerRaftClient {
         Result<AppendEntriesResponse<Types>, RPCError<Types>>,
         AppendEntriesRequest<Types>,
     > {
-        // Wait briefly for a next request, which carries the commit index too and replaces this
-        // one. A heartbeat is the last of its stream, and does not wait.
+        // Wait briefly for a next request, which carries the commit index too and makes this one
+        // unnecessary. After a heartbeat, `requests` ends, so a heartbeat is not delayed.
         if let Ok(Some(next)) =
             tokio::time::timeout(COMMIT_NOTIFICATION_DELAY, requests.next()).await
         {

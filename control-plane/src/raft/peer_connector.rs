@@ -86,8 +86,11 @@ impl PeerConnector {
         Ok(endpoint.connect_lazy())
     }
 
-    /// Returns a channel to the writer among the comma-separated lake `addresses`. Every node
-    /// authenticates to the lake as the node that created the log.
+    /// Returns a gRPC channel to the lake (the audit store).
+    ///
+    /// `addresses` is comma-separated. It may list standby lakes besides the one that accepts
+    /// writes, and the channel leads to the latter. Every node authenticates to the lake with the
+    /// id of the node that created the cluster (`founder_id`).
     pub(crate) async fn lake_channel(&self, addresses: &str) -> Result<Channel, String> {
         let mut attempts = Vec::new();
         let has_standby = endpoints::split_urls(addresses).nth(1).is_some();
@@ -103,8 +106,8 @@ impl PeerConnector {
                 .keep_alive_while_idle(true)
                 .connect_lazy();
 
-            // If there are several addresses, a `resume` call finds the one that is the writer.
-            // A single address is used without being tried.
+            // Only the lake that accepts writes answers a `resume` call, so that call serves as the
+            // test. A single address is used without being tested.
             let request =
                 v1::ResumeRequest { source: format!("control-plane:{}", self.identity.founder_id) };
             let attempt = async move {

@@ -14,7 +14,11 @@ use crate::raft::peer_tracker::{PeerReport, PeerTracker, is_clock_skewed};
 /// Interval between probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Probes the other nodes for as long as Raft runs.
+/// Periodically asks the other control plane nodes for their status, for as long as Raft runs.
+///
+/// The replies serve two purposes. `peer_level` gets the newest event format (the "level") that all
+/// peers can read, which limits what this node writes. The peers' clocks show whether this node's
+/// clock is too far off for it to lead.
 pub(super) async fn probe_peers(
     raft: Raft,
     network: PeerNetwork,
@@ -61,8 +65,10 @@ pub(super) async fn probe_peers(
     }
 }
 
-/// Prevents a node with a skewed clock from leading. It still replicates and votes, which need no
-/// clock.
+/// Prevents this node from leading while its clock disagrees with those of the other `voters`.
+///
+/// The leader's clock timestamps the log and expires approvals, so it must be right. The node still
+/// replicates and votes, which need no clock.
 async fn block_leadership_if_clock_skewed(
     raft: &Raft,
     tracker: &PeerTracker,
@@ -73,6 +79,7 @@ async fn block_leadership_if_clock_skewed(
     let is_skewed = is_clock_skewed(&reports, view.voters.len());
     let has_changed = tracker.set_clock_skewed(is_skewed);
     if has_changed {
+        // A node with a skewed clock must not start elections.
         tracker.update_election_timer(raft);
         if is_skewed {
             tracing::error!(
@@ -81,7 +88,8 @@ async fn block_leadership_if_clock_skewed(
         }
     }
 
-    // A leader with a skewed clock hands over to a voter whose clock differs from its own.
+    // A leader with a skewed clock hands over. A report measures a voter's clock against this
+    // node's wrong one, so a suitable successor is one whose clock differs.
     let must_step_down = is_skewed && view.is_leader();
     let successor = voters.iter().find(|(_, report)| report.exceeds_clock_skew());
     if must_step_down

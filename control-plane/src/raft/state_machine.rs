@@ -71,15 +71,18 @@ pub struct EventStateMachine {
 }
 
 impl EventStateMachine {
-    /// Rebuilds the state from the events in `store`, starting at the last checkpoint if there is
-    /// one.
+    /// Opens the Raft state machine: rebuilds the in-memory state from the events in `store`.
+    ///
+    /// A checkpoint is a saved copy of the state. If there is one, only the events after it are
+    /// replayed.
     pub fn open(store: Arc<RaftStore>) -> io::Result<Self> {
         // Restore Raft's record of what has been applied.
         let mut applied = None;
         let mut membership = StoredMembership::default();
         if let Some(bytes) = store.get_meta(APPLIED_KEY)? {
             let position = codec::decode_applied_position(&bytes)?;
-            // Discard the events of a snapshot transfer that was interrupted.
+            // A snapshot's events are stored before the snapshot is installed. Any events beyond
+            // the applied position are left from an interrupted transfer, and are discarded.
             store.delete_events_after(position.last_event)?;
             applied = position.last_log_id;
             membership = position.last_membership;
@@ -92,12 +95,14 @@ impl EventStateMachine {
             dedup.add(&entries);
         }
 
-        // The events that the checkpoint covers are verified later.
+        // The events that the checkpoint covers are not read now. `last_unverified` tells a
+        // background task how far it must verify them.
         let checkpoint = StateCheckpoint::new(store.path());
         let mut state = Self::load_checkpoint_or_empty_state(&checkpoint, &store);
         let last_unverified = state.last;
         checkpoint.set_checkpointed_event(last_unverified);
 
+        // Replay the rest. If that was much, save a new checkpoint to speed up the next start.
         Self::replay_later_events(&store, &mut state)?;
         if checkpoint.claim_write_if_due(state.last) {
             checkpoint.write_or_warn(&state);
@@ -160,7 +165,12 @@ impl EventStateMachine {
         self.prepared.clone()
     }
 
-    /// Applies one batch to `state` and `write`; on an error neither may be used.
+    /// Applies a committed batch of events to `state`, and adds the events to the storage batch
+    /// `write`. On an error, neither may be used.
+    ///
+    /// `batch.after` is the last event of the state from which the leader computed the batch. The
+    /// batch is valid only on that state, so this returns `Superseded` and changes nothing if other
+    /// events have been applied since.
     fn apply_batch(
         &self,
         state: &mut Arc<ControlState>,
@@ -197,6 +207,8 @@ impl EventStateMachine {
         for envelope in &batch.events {
             self.store.put_event(write, envelope)?;
         }
+
+        // Remember the commands' outcomes, so that this node can answer retries if it leads.
         self.dedup.add(&batch.dedup_entries);
         Ok(ApplyOutcome::Done)
     }
@@ -316,8 +328,12 @@ impl RaftStateMachine<Types> for EventStateMachine {
     }
 }
 
-/// Applies the snapshot's events that follow `state`, and copies them into `store` unless they are
-/// already there.
+/// Returns `state` advanced to the end of a Raft snapshot, and makes sure that `store` has the
+/// events up to there.
+///
+/// A snapshot is not a copy of the state. It refers to a store of events and a last event. That
+/// store is `store` itself if the events were already received into it, and then nothing needs to
+/// be written.
 fn apply_snapshot_events(
     store: &RaftStore,
     mut state: Arc<ControlState>,

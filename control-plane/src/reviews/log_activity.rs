@@ -61,12 +61,14 @@ impl LogActivity {
         Ok(())
     }
 
-    /// Updates the recorded activity with the next event of the log.
+    /// Processes the next event of the log for access reviews, which show reviewers when each
+    /// member last used each of their groups.
     fn add_event(&mut self, envelope: &EventEnvelope) -> io::Result<()> {
         let event = &envelope.event;
         let at = envelope.at;
 
-        // The replay of past statements needs every event that can affect a decision.
+        // A review evaluates past statements again, so `history` needs every event that can affect
+        // a policy decision. It has its own event type, which is parsed from the JSON.
         if DecisionInputEvent::KINDS.contains(&event.kind().as_str()) {
             let change = serde_json::from_str(envelope.payload_json())?;
             self.history.apply_event(change, envelope.epoch.0, at.0, envelope.actor.to_string());

@@ -138,7 +138,8 @@ impl ReviewService {
         }
     }
 
-    /// Starts each scheduled access review when it is due. Returns when the leader task stops.
+    /// Background task that starts each scheduled access review when it is due. Returns when the
+    /// channel that publishes the state is closed.
     async fn start_reviews_when_due(&self) {
         let mut changes = self.leader.watch_state();
         loop {
@@ -147,19 +148,24 @@ impl ReviewService {
             let next_start = self.next_start(&state);
 
             // The extra millisecond makes the pause end after the start, despite rounding.
-            let mut pause = match next_start {
+            let until_start = match next_start {
                 Some(start) => Duration::from_millis(start.since(now).0 + 1),
                 None => Duration::MAX,
             };
 
             let is_due = next_start.is_some_and(|start| start <= now);
-            if is_due {
+            let pause = if is_due {
                 let command = Command::Review(ReviewCommand::Start);
-                if let Err(error) = self.leader.submit(ActorName::System, command).await {
-                    tracing::warn!(%error, "could not start the access review that is due");
-                    pause = SCHEDULE_CHECK_INTERVAL;
+                match self.leader.submit(ActorName::System, command).await {
+                    Ok(_) => until_start,
+                    Err(error) => {
+                        tracing::warn!(%error, "could not start the access review that is due");
+                        SCHEDULE_CHECK_INTERVAL
+                    }
                 }
-            }
+            } else {
+                until_start
+            };
 
             // Wait until the pause ends or the schedule changes. The inner error means that the
             // channel has closed.
@@ -199,8 +205,11 @@ impl ReviewService {
         }
     }
 
-    /// Finds out when each membership under review was last needed, from the event log and the
-    /// lake. `activity` caches the events that earlier calls have read.
+    /// Finds out, for an access review, when each member last needed each of their groups.
+    ///
+    /// The inputs are the members' administrative actions from the event log, and their SQL
+    /// statements from the lake (the audit store), which are evaluated again without each group.
+    /// `activity` caches what earlier calls have read from the event log, and is updated.
     async fn find_usage(
         &self,
         state: Arc<ControlState>,
@@ -211,6 +220,7 @@ impl ReviewService {
         let login = self.lake.as_ref().ok_or(lake_login::UNKNOWN_ADDRESS)?;
         let connection = login.connect("writ reviews").await.map_err(unreadable)?;
 
+        // The cache is moved out, so that new events can be added to it without a copy.
         let period_start = Self::examined_period_start(&state, now);
         let cached_log = std::mem::take(activity);
         let (log, replayer) = self.prepare_replay(&state, cached_log, period_start).await?;
@@ -226,7 +236,7 @@ impl ReviewService {
             .map_err(unreadable)?;
         let lake_queries = lake.read_last_queries(period_start).await.map_err(unreadable)?;
 
-        // Retention may have removed the start of the period.
+        // The lake deletes old records, so the findings may cover only a part of the period.
         let oldest_query = "SELECT min(received_at) AS oldest FROM records";
         let mut rows = lake.query_rows(oldest_query).await.map_err(unreadable)?;
         let oldest_record_at =

@@ -99,16 +99,22 @@ impl MemberUsage {
 }
 
 impl UsageInputs {
-    /// Returns, for each membership under review, whether and when it was last needed.
+    /// Returns, for each group membership in an access review, whether and when it was last needed.
+    ///
+    /// A membership was needed if something that the member did would have turned out differently
+    /// without it. This checks SQL statements, administrative actions and queries of the audit log.
     pub(super) fn examine(&self, mut replayer: TrafficReplayer) -> UsageFindings {
         let mut members = self.members_under_review();
 
-        // Decide the recorded statements again without each group. A statement counts for the
-        // principal that ran it and for those that it acted for.
+        // Evaluate the policies again for each batch of similar statements. `usage.examine` calls
+        // the closure for each of the member's groups, and records any difference that it reports.
+        // A statement counts for the principal that ran it and for those that it acted for.
         for statements in &self.traffic.groups {
             for id in statements.chain().flat_map(str::parse::<PrincipalId>) {
                 let Some(usage) = members.get_mut(&id) else { continue };
                 usage.examine(statements.last_at, |group, already_left| {
+                    // A statement may have run under a template, an approval given in advance to
+                    // certain groups.
                     if let Some(effect) = self.effect_of_template(statements, group) {
                         return Some(effect);
                     }
@@ -127,6 +133,7 @@ impl UsageInputs {
         // A query on the audit log counts as a use of every group that grants access to it.
         for (id, queried_at) in &self.lake_queries {
             let Some(usage) = members.get_mut(id) else { continue };
+            // The keys of `usage.since` are the member's groups that are under review.
             for group in usage.since.clone().keys() {
                 if self.grants_lake_access(group) {
                     let reason = "The member queried the audit log.".to_owned();
@@ -169,7 +176,8 @@ impl UsageInputs {
         is_for_group.then(|| (Need::Needed, format!("The member ran the template {name}.")))
     }
 
-    /// Records in `usage` which groups the member `id` needed for its activity in the event log.
+    /// Records in `usage` which groups the member `id` needed for its actions in the event log,
+    /// such as votes and requests. The keys of `usage.since` are the member's groups under review.
     fn examine_log(&self, policies: &Policies, id: &PrincipalId, usage: &mut MemberUsage) {
         let Some(activity) = self.log.principals.get(id) else { return };
 
@@ -181,8 +189,9 @@ impl UsageInputs {
             }
         }
 
-        // The log does not record the authentication methods (`amr`) of a request. Each request is
-        // therefore decided both with no method and with every method that a rule mentions.
+        // Policies can depend on how the user logged in (`amr`), which the log does not record.
+        // Each request is therefore evaluated both with no method and with every method that a rule
+        // mentions.
         let methods_in_rules = strings_in_rules_with_attributes(&self.state.policies, &["amr"]);
         let possible_logins = [Vec::new(), methods_in_rules.unwrap_or_default()];
 
@@ -192,13 +201,18 @@ impl UsageInputs {
                 PolicyRequest::Deployment { database, .. } => format!("a deployment to {database}"),
             };
 
-            // The request needed a group if leaving that group changes the terms of the request.
+            // The request needed `group` if leaving it changes whether the request is allowed, or
+            // who must approve it. `already_left` are other groups to leave out on both sides,
+            // which reveals groups that can stand in for each other.
             usage.examine(*at, |group, already_left| {
-                let left_before = |name: &GroupName| already_left.contains(name);
-                let left_after = |name: &GroupName| already_left.contains(name) || name == group;
+                let is_left_out_before = |name: &GroupName| already_left.contains(name);
+                let is_left_out_after =
+                    |name: &GroupName| already_left.contains(name) || name == group;
                 for amr in &possible_logins {
-                    let terms_before = self.terms_of(policies, id, &left_before, request, *at, amr);
-                    let terms_after = self.terms_of(policies, id, &left_after, request, *at, amr);
+                    let terms_before =
+                        self.terms_of(policies, id, &is_left_out_before, request, *at, amr);
+                    let terms_after =
+                        self.terms_of(policies, id, &is_left_out_after, request, *at, amr);
                     if terms_before != terms_after {
                         let reason = format!("The member requested {description}.");
                         return Some((Need::Needed, reason));

@@ -55,8 +55,12 @@ struct CheckedRequest {
     agents: Vec<String>,
 }
 
-/// Checks an OAuth authorization request. An error is shown here, because a redirect would let
-/// anybody use the console to forward browsers to a site of their choice.
+/// Validates the OAuth authorization request of an MCP client, which wants to act for the user as
+/// an AI agent. Returns the client's name and redirect URI, the environment that it asks for, and
+/// the agent identities that the user can choose from.
+///
+/// Errors are shown on a page. Redirecting them to the client would let anybody use the console to
+/// forward browsers to a site of their choice.
 async fn check_request(
     mut control_plane: ControlPlaneClient,
     request: &AuthorizationRequest,
@@ -81,7 +85,8 @@ async fn check_request(
     let v1::ListDelegationsReply { agents, endpoints, .. } =
         control_plane.list_delegations(v1::Empty {}).await?.into_inner();
 
-    // C6: a server that is not one of Writ's edges must not get a token that an edge accepts.
+    // `resource` is the server to which the client will send its token. It must be the MCP endpoint
+    // of one of Writ's edges (proxies), or a foreign server would get a usable token (C6).
     let Some(environment) = environment_of_resource(&request.resource, &endpoints) else {
         let message = if request.resource.is_empty() {
             "The client sent no `resource`, so its environment is unknown. \
@@ -211,8 +216,9 @@ fn render_consent_form(
     }
 }
 
-/// Receives the user's decision, and sends the browser back to the client with an authorization
-/// code or with a refusal.
+/// Receives the user's answer on the OAuth consent page. If the user allows it, this starts a
+/// delegation, which lets an AI agent act for the user for a limited time. The browser is then sent
+/// back to the client with an authorization code, or with a refusal.
 pub(crate) async fn submit_consent(
     Extension(user): CurrentUser,
     Query(request): Query<AuthorizationRequest>,
@@ -238,7 +244,8 @@ pub(crate) async fn submit_consent(
         };
         let reply = user.control_plane_client().start_delegation(delegation).await?.into_inner();
 
-        // The code carries the digest, because an OAuth 2.1 token request omits the redirect URI.
+        // An OAuth 2.1 token request omits the redirect URI, but the token endpoint needs its
+        // digest to check the binding above. The digest is therefore appended to the code.
         let code = format!("{}.{redirect_digest}", reply.code);
         redirect.query_pairs_mut().append_pair("code", &code);
         "The agent can now act for you"

@@ -100,7 +100,8 @@ struct TokenRequest {
     redirect_uri: String,
 }
 
-/// Serves OAuth's token endpoint, which exchanges an authorization code for a delegation's token.
+/// Serves OAuth's token endpoint. It exchanges an authorization code from the consent page for the
+/// token with which an AI agent acts for the user.
 async fn exchange_code(
     State(console): State<Arc<Console>>,
     form: Result<Form<TokenRequest>, FormRejection>,
@@ -114,7 +115,8 @@ async fn exchange_code(
         return error_reply("unsupported_grant_type", description);
     }
 
-    // The code ends with the digest of its redirect URI, for clients that do not repeat the URI.
+    // The code has the form `CODE.DIGEST`, where the digest is that of the redirect URI. It is used
+    // for clients that do not repeat the URI in this request.
     let (code, digest_in_code) = request.code.rsplit_once('.').unwrap_or_default();
     let uri_digest = if request.redirect_uri.is_empty() {
         digest_in_code.to_owned()
@@ -122,7 +124,9 @@ async fn exchange_code(
         redirect_digest(&request.redirect_uri)
     };
 
-    // The control plane accepts the code only for its own PKCE challenge, client and redirect URI.
+    // The control plane redeems the code like a one-time sign-in link, but only if `oauth_binding`
+    // shows the same PKCE challenge, client and redirect URI as at the consent. `console` proves
+    // that the call comes from the console, so it needs no user's token.
     let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&request.code_verifier));
     let redemption = v1::RedeemConsoleLinkRequest {
         code: code.to_owned(),

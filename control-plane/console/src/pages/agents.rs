@@ -118,7 +118,9 @@ fn render_delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Ma
     }
 }
 
-/// Renders the agents' statements, each with its purpose and the people who answered for it.
+/// Renders one page of the SQL statements that AI agents have sent, from the lake (the audit log's
+/// server). Each row shows the agent's stated purpose, and who confirmed, approved or denied the
+/// statement.
 async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Markup> {
     let agent_filter = AuditFilter { kind: "agent".to_owned(), ..filter.clone() };
     let mut lake = user.lake_session().await?;
@@ -126,7 +128,8 @@ async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> P
     let (total, statements, older_page_url) =
         load_statements_page(&mut lake, &agent_filter, extra_columns, "/agents").await?;
 
-    // The voters are in another table, which is read once for all statements of the page.
+    // Those people are recorded in the table `approvals`, which is read once for all statements of
+    // the page. A statement that needed no approval has an empty `approval_id`.
     let approval_ids: Vec<String> = statements
         .iter()
         .map(|statement| statement.text("approval_id"))

@@ -317,7 +317,9 @@ fn render_record(row: &LakeRow) -> Markup {
     }
 }
 
-/// Renders the ways to respond to an open alert, or the end of a closed one.
+/// Renders the card below a security alert. For an open alert, it has the form that closes it, and
+/// an administrator's buttons that act on its subject. For a closed alert, it says who closed it
+/// and why.
 async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Markup {
     let is_closed = !alert.closed_by.is_empty();
     if is_closed {
@@ -333,11 +335,12 @@ async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Markup {
         };
     }
 
-    // The live sessions are needed only for an administrator's buttons, and may be unavailable.
+    // An administrator's buttons need to know which of the alert's sessions are still open. If that
+    // lookup fails, the list stays empty and the card is still shown.
     let is_admin = user.is_in_any_group(ADMINS);
-    let mut edges = Vec::new();
+    let mut sessions_by_edge = Vec::new();
     if is_admin && !alert.sessions.is_empty() {
-        edges = super::access::load_edge_sessions(user.control_plane_client())
+        sessions_by_edge = super::access::load_edge_sessions(user.control_plane_client())
             .await
             .unwrap_or_default();
     }
@@ -350,7 +353,7 @@ async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Markup {
         section.card {
             h2 { "Respond" }
             @if is_admin && is_about_someone_else {
-                (render_admin_actions(alert, &edges))
+                (render_admin_actions(alert, &sessions_by_edge))
             }
             @if may_close {
                 form.stack method="post" action={ "/alerts/" (alert.number) } {

@@ -129,15 +129,17 @@ async fn current_export(user: &SignedInUser) -> PageResult<Option<Arc<EvidenceEx
     Ok(user.session.export.lock().clone())
 }
 
-/// Shows the test results for a framework's controls. They come from an evidence export, which is
-/// started unless the session already has one with the same options.
+/// Shows the results of the automated tests for a compliance framework, such as SOC 2. They come
+/// from an export of the audit log, which runs in the background. The browser session keeps its
+/// latest export, and reuses it if the options are the same.
 pub(crate) async fn show_compliance(
     Extension(user): CurrentUser,
     Query(query): Query<ComplianceQuery>,
 ) -> PageResult {
     const REFRESH_SECONDS: u32 = 1;
 
-    // An export with other options is dropped here, so that starting the next one stops it.
+    // An export stops when its last reference is dropped. `filter` drops this function's reference
+    // to an unsuitable one, so that it stops when the new export replaces it in the session.
     let (framework, options) = query.pack_options(user.now())?;
     let reusable_export = current_export(&user).await?.filter(|export| export.options == options);
     let export = match reusable_export {
@@ -145,7 +147,8 @@ pub(crate) async fn show_compliance(
         None => EvidenceExport::start(&user, options.clone()).await?,
     };
 
-    // If the export takes longer than this wait, the page shows its progress and reloads.
+    // The outcome is `None` while the export runs. After a short wait, the page shows the progress
+    // instead, and reloads itself.
     let mut outcome_receiver = export.outcome.clone();
     let _ = tokio::time::timeout(EXPORT_WAIT, outcome_receiver.wait_for(Option::is_some)).await;
     let outcome = outcome_receiver.borrow().clone();

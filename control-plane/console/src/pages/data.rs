@@ -107,17 +107,20 @@ fn list_of(column: &v1::ColumnClassification) -> &'static str {
     }
 }
 
-/// Shows the classified columns of one database that match the search. The sensitive, the
-/// unclassified and the harmless ones each have a list, which `query.list` selects.
+/// Shows the columns of one database that match the search, with their classification.
+///
+/// The page has three lists: unclassified columns, harmless columns, and sensitive columns.
+/// `query.list` names the one to show, and is empty for the sensitive ones.
 pub(crate) async fn show_columns(
     Extension(user): CurrentUser,
     Query(mut query): Query<DataQuery>,
 ) -> PageResult {
-    let mut references = Vec::new();
+    let mut database_names = Vec::new();
     for database in user.environments().await?.databases {
-        references.push(database_reference::qualified_name(&database.environment, &database.name));
+        database_names
+            .push(database_reference::qualified_name(&database.environment, &database.name));
     }
-    let Some(default_database) = references.first() else { return no_databases_page(&user) };
+    let Some(default_database) = database_names.first() else { return no_databases_page(&user) };
     if query.database.is_empty() {
         query.database = default_database.clone();
     }
@@ -131,13 +134,14 @@ pub(crate) async fn show_columns(
         matching_columns.iter().copied().filter(|column| list_of(column) == query.list).collect();
     let column_form = render_column_form(&user, &query, &listed_columns, &all_columns).await?;
 
+    // Columns whose text is marked as untrusted are named below the list of sensitive columns.
     let untrusted_names: Vec<String> = matching_columns
         .iter()
         .filter(|column| column.untrusted)
         .map(|column| format!("{}.{}", column.relation, column.column))
         .collect();
     let is_sensitive_list = query.list.is_empty();
-    let database_choices = references.iter().map(|name| (name.as_str(), name.as_str()));
+    let database_choices = database_names.iter().map(|name| (name.as_str(), name.as_str()));
     let content = html! {
         (heading())
         form.filters action="/data" role="search" data-submit-on-change {
@@ -230,7 +234,8 @@ async fn render_column_form(
     })
 }
 
-/// Renders the table of `columns`. If `may_tag` is true, its rows can be selected.
+/// Renders the table of `columns` with their classification and, from the audit log, how often each
+/// was read recently. If `may_tag` is true, the rows have check boxes.
 async fn render_column_table(
     user: &SignedInUser,
     query: &DataQuery,
@@ -303,7 +308,10 @@ fn render_tag_controls(columns: &[v1::ColumnClassification]) -> Markup {
     }
 }
 
-/// Tags the selected columns, marks them as harmless, or removes their overrides.
+/// Handles the form that changes the classification of the selected columns. Its `action` tags them
+/// as sensitive, marks them as harmless, or returns them to automatic classification.
+///
+/// Two cases show a question instead, and the form then comes back with `confirmed` set.
 pub(crate) async fn tag_columns(
     Extension(user): CurrentUser,
     Form(fields): Form<FormFields>,
@@ -320,13 +328,15 @@ pub(crate) async fn tag_columns(
         return Err(PageError::invalid("Select at least one column."));
     }
 
-    // Harmless columns lose their masks, so a user who may make that change must confirm it.
+    // Harmless columns are no longer masked, so that change must be confirmed. A user who may not
+    // make it is not asked, because the control plane refuses it below.
     let needs_confirmation = action == "harmless" && !is_confirmed;
     if needs_confirmation && user.is_in_any_group(&["admins", "dba"]) {
         return Ok(render_unmask_confirmation(&fields, &changes).into_response());
     }
 
-    // The control plane refuses a new tag that resembles a known one, and suggests the latter.
+    // A new tag that resembles a known one may be a typo. The control plane refuses it, and the
+    // user is asked about the known tag.
     let result = submit_tag_changes(&user, changes).await;
     if let Err(error) = &result
         && let Some(suggestion) = error.suggested_tag.as_deref()
@@ -410,7 +420,8 @@ fn render_unmask_confirmation(fields: &FormFields, changes: &[(String, Command)]
     view::dialog(&format!("Mark {columns} as harmless?"), &content)
 }
 
-/// Submits `changes`, each of which is the label of a column and the command for it.
+/// Submits changes to the tags of columns. Each change is the column's label, for messages, and the
+/// command that changes it.
 async fn submit_tag_changes(
     user: &SignedInUser,
     changes: Vec<(String, Command)>,
@@ -435,7 +446,8 @@ async fn submit_tag_changes(
             let message =
                 format!("Changed {done} of {columns}, and stopped at `{label}`: {}", error.message);
 
-            // An approval request covers one column, so it is passed on only if that is all.
+            // If the error names an approval request, the caller redirects to it. That request
+            // covers only this column, so it is dropped when several were selected.
             let request = if total == 1 { error.request } else { None };
             return Err(PageError { message, request, ..error });
         }

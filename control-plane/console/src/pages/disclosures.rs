@@ -113,9 +113,11 @@ async fn start_search(
     Ok((reply, SearchRange { period, limit: LISTED_STATEMENTS_MAX }))
 }
 
-/// Finds and renders the statements that certainly or possibly returned one of the form's values.
+/// Searches the audit log for the SQL statements whose results contained one of the sensitive
+/// values in the form. Renders those that certainly did, and those that may have.
 async fn render_disclosed(form: &SearchForm, user: &SignedInUser) -> PageResult<Markup> {
-    // The control plane records the search, and returns the digests of the values.
+    // The lake (the audit log's server) indexes returned values by their digests. The control plane
+    // computes the digests for each environment, and records the search itself.
     let lines = form.values.lines().map(str::trim);
     let values = lines.filter(|line| !line.is_empty()).map(str::to_owned).collect();
     let request = v1::DisclosureSearchRequest { values, ..Default::default() };

@@ -256,37 +256,40 @@ pub(super) fn render_heading(
     }
 }
 
-/// Renders one list and, if given, the id and the details of the open request beside it.
+/// Renders the inbox of approval requests. `view` is the selected tab, and `query` filters its
+/// list. `open_request` has the ID and the rendered details of the request to show beside the list.
 pub(super) async fn render_page(
     user: &SignedInUser,
     approvals: &[v1::Approval],
     query: &InboxQuery,
     view: InboxView,
-    open: Option<(&str, &Markup)>,
+    open_request: Option<(&str, &Markup)>,
 ) -> Page {
     let rows: Vec<&v1::Approval> = approvals
         .iter()
         .filter(|approval| view.contains(approval, user) && query.matches(approval))
         .collect();
 
+    // Access reviews have a tab of their own, whose count appears in the heading.
     let reviews = OpenReviews::load(user).await;
-    let open_id = open.as_ref().map(|(id, _)| *id);
+    let open_id = open_request.as_ref().map(|(id, _)| *id);
     let list = render_request_list(rows, query, view, open_id, user.now());
 
     let content = html! {
-        .stack.inbox-top.has-request[open.is_some()] {
+        .stack.inbox-top.has-request[open_request.is_some()] {
             (render_heading(query, user, approvals, &reviews, Some(view)))
-            @if open.is_none() {
+            @if open_request.is_none() {
                 @if view == InboxView::Waiting { (reviews.render_notice()) }
                 (query.render_form(view, approvals))
             }
         }
-        .inbox.split[open.is_some()] {
+        .inbox.split[open_request.is_some()] {
             (list)
-            @if let Some((_, details)) = &open { (details) }
+            @if let Some((_, details)) = &open_request { (details) }
         }
     };
 
+    // The page is updated from `url` whenever an approval request changes.
     let path = match open_id {
         Some(id) => format!("/approvals/{id}"),
         None => "/inbox".to_owned(),

@@ -270,7 +270,8 @@ fn render_need(item: &v1::ReviewItem) -> Markup {
     }
 }
 
-/// Decides the selected memberships. Removals that need a second administrator become requests.
+/// Submits the reviewer's decisions to keep or remove the selected group memberships. A removal may
+/// need a second administrator, and then becomes an approval request.
 pub(crate) async fn submit_decisions(
     Extension(user): CurrentUser,
     Form(fields): Form<FormFields>,
@@ -283,13 +284,15 @@ pub(crate) async fn submit_decisions(
     for request in requests {
         match client.decide_membership(request).await.map_err(PageError::from) {
             Ok(reply) => last_reply = Some(reply),
-            // An error that names an approval request is not a failure, so the loop continues.
+            // The control plane reports such a request as an error. It is not a failure, so the
+            // remaining decisions are still submitted.
             Err(error) if error.request.is_some() => awaiting_approval = Some(error),
             Err(error) => return Err(error),
         }
     }
 
-    // The outcome selects the next page. A success must not hide that a removal became a request.
+    // `redirect_after_change` opens the approval request that an error names, and returns to the
+    // list after a success. A request takes precedence, so that the user notices it.
     let outcome = match awaiting_approval {
         Some(error) => Err(error),
         None => last_reply.ok_or_else(|| PageError::invalid("Select at least one membership.")),

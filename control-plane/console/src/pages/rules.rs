@@ -78,8 +78,8 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let (hits, requests) = load_hits_and_requests(&mut lake, &since).await?;
     let usage = usage_by_rule(&rules, &hits, &requests);
 
-    // The lake hides other people's SQL from approvers, but the control plane shows them their
-    // requests.
+    // Suggesting templates needs the requests' SQL. The lake (the audit log's server) hides other
+    // people's SQL from approvers, so the requests are read from the control plane.
     let request = v1::ListApprovalsRequest { all: true, recent: 0 };
     let approvals =
         user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
@@ -153,8 +153,9 @@ fn render_rule_table(
     view::table("Rules", &titles, &rows)
 }
 
-/// Adds up the use of each rule, by its id. `hits` has the number of statements for each list of
-/// rules, and `requests` has one row for each approval request.
+/// Adds up how often each policy rule was used, by rule ID. Both inputs are rows from the audit
+/// log, whose column `rules` lists the deciding rules with commas. Each row of `hits` counts `n`
+/// statements, and each row of `requests` is one approval request.
 fn usage_by_rule<'r>(
     rules: &[v1::Rule],
     hits: &'r [LakeRow],
@@ -167,7 +168,9 @@ fn usage_by_rule<'r>(
         }
     }
 
-    // A request for a statement counts only for the rules that hold statements.
+    // A request for a statement lists all rules that decided it, but only a hold rule asks for an
+    // approval, so only those count. A request without a statement, such as one for access, has the
+    // session `all` and counts for all its rules.
     let hold_rules: BTreeSet<&str> =
         rules.iter().filter(|rule| rule.effect == "hold").map(|rule| rule.id.as_str()).collect();
     for request in requests {
@@ -314,18 +317,22 @@ fn render_templates(approvals: &[v1::Approval]) -> Markup {
     }
 }
 
-/// Returns template files for the statements that keep being approved and have no template, each
-/// with its number of runs.
+/// Suggests templates for the statements that keep being approved by hand. A template is a
+/// statement with parameters that is approved once for all later runs.
+///
+/// Returns the number of approved runs and the template's YAML file for each suggestion.
 fn suggest_templates(
     approvals: &[v1::Approval],
     databases: &[v1::Database],
 ) -> Vec<(usize, String)> {
-    // The statements that one template could cover have the same key.
+    // Group the requests by database and by `syntax.key`, which ignores a statement's values. One
+    // template could cover each group.
     let mut runs_by_key = BTreeMap::<_, Vec<&v1::ApprovalRequest>>::new();
     let mut excluded_keys = BTreeSet::new();
     for approval in approvals {
         let Some(request) = &approval.request else { continue };
-        // A listing cuts long statements off.
+        // A long statement is cut off in the list of approvals, so no template can be derived from
+        // it.
         if request.statement_text.ends_with('…') {
             continue;
         }

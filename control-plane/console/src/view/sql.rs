@@ -32,8 +32,12 @@ pub(super) fn colored_parts(sql: &str) -> Vec<(Option<&'static str>, &str)> {
     parts
 }
 
-/// Returns the CSS class and the length of the token at the start of `text`. Returns `None` if the
-/// scanner must stop, because the text has ended or servers could read the token differently.
+/// Scans the SQL token at the start of `text` for syntax highlighting. Returns its CSS class, which
+/// is `None` for plain text, and its length in bytes.
+///
+/// Returns `None` if highlighting must stop here, because the text has ended or database servers
+/// disagree on where the token ends. Wrong colors could make live SQL look like a comment or a
+/// string.
 fn next_token(text: &str) -> Option<(Option<&'static str>, usize)> {
     let first = text.chars().next()?;
 

@@ -12,10 +12,12 @@ pub(super) fn level_raised_event(level: u32) -> Event {
     Event::LevelRaised { level, required_version: env!("CARGO_PKG_VERSION").to_owned() }
 }
 
-/// Numbers `events` and chains them to the end of `state`'s log.
+/// Turns the `events` of one command into entries of the hash-chained event log, following the last
+/// entry in `state`.
 ///
-/// If any event changes the edge configuration, all of them get one new epoch (E5: one command, one
-/// epoch). If any needs a higher log level, a `LevelRaised` event is inserted first.
+/// An epoch is a version of the configuration that edges (proxies) receive. If any event changes
+/// that configuration, all of them get the same new epoch (E5). If any needs a newer log format, a
+/// `LevelRaised` event is inserted first.
 pub fn chain_events(
     state: &ControlState,
     submission: &Submission,
@@ -30,8 +32,9 @@ pub fn chain_events(
     let mut envelopes = Vec::with_capacity(events.len());
     let mut actor = submission.actor.clone();
     for event in events {
-        // The last vote on a configuration change also makes the change. The vote is logged under
-        // the approver's name, and the events from here on under the name of the change's author.
+        // A configuration change that needs approval is applied in the same command as its final
+        // vote. `ApprovalUsed` separates the two parts: the events before it are the voter's, and
+        // from it on they are logged under the name of the change's author.
         if let Event::ApprovalUsed { id, .. } = &event
             && let Some(approval) = state.approvals.get(id)
             && approval.request.config().is_some()

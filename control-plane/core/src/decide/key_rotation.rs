@@ -21,9 +21,11 @@ fn check_overlap(overlap: DurationMs) -> Result<(), Refusal> {
     ))
 }
 
-/// Decides a step of a key rotation: stage new keys, activate them, or retire the previous ones.
+/// Decides one step of a rotation of the token signing key and the certificate authority (CA), and
+/// returns its events.
 ///
-/// The overlap is the time after the activation for which the previous keys stay trusted.
+/// The steps are to stage new keys, to activate them, and to retire the previous keys. Between the
+/// last two lies the overlap, during which the previous keys stay trusted.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -62,7 +64,7 @@ pub(super) fn decide(
         KeyCommand::Retire => {
             let Some(retired) = retire_previous_keys_event(state) else { return Ok(Vec::new()) };
             let mut events = vec![retired];
-            // An overlap is cut short after the theft of a key. The thief may have issued
+            // An administrator retires keys early when one was stolen. The thief may have issued
             // invitations and join tokens, so the unused ones become void.
             if !has_overlap_ended {
                 events.extend(void_unused_secrets(state));

@@ -46,20 +46,24 @@ pub fn decide(
     Ok(events)
 }
 
-/// Checks that `command` still makes the change that was voted on. `voted` are the events of the
-/// vote. Returns the events of the change after the last vote, and no events before it.
+/// Handles an approving vote on a configuration change that needs a second administrator.
 ///
-/// Each vote decides the command again, in its author's name. A command that issues a secret is not
-/// applied here: its author runs it again, so that nobody else receives the secret.
+/// `command` is the requested change, and `vote_events` are the events of the vote itself. The
+/// state may have changed since the request, so this fails unless `command` still has exactly the
+/// requested effect.
+///
+/// Returns the events that make the change if this vote completes the approval. Returns no events
+/// if more votes are needed, or if the command issues a secret such as a token. The author then
+/// runs the command again, so that the voter does not receive the secret.
 fn decide_approved_change(
     state: &ControlState,
     at: Timestamp,
-    voted: &[Event],
+    vote_events: &[Event],
     command: &Command,
 ) -> Result<Vec<Event>, Refusal> {
     // Find the request that the vote is on.
     let not_a_change = || Refusal::Invalid("the vote is not on a configuration change".to_owned());
-    let mut approval_ids = voted.iter().filter_map(|event| event.approval_id());
+    let mut approval_ids = vote_events.iter().filter_map(|event| event.approval_id());
     let approval = approval_ids.find_map(|id| state.approvals.get(id)).ok_or_else(not_a_change)?;
     let Approval { id, request, requested_at, .. } = approval;
     let change = request.config().ok_or_else(not_a_change)?;
@@ -70,8 +74,9 @@ fn decide_approved_change(
         ))
     };
 
-    // Decide the command again. A command that issues a secret is decided at the time of the
-    // request, because the secret's lifetime was measured from then.
+    // Compute the events that the command would cause, in its author's name. A command that issues
+    // a secret (`applies_on_approval` is false) is evaluated at the time of the request, because
+    // the secret's lifetime was measured from then.
     let at = if change.applies_on_approval() { at } else { *requested_at };
     let submission = Submission {
         actor: ActorName::Principal(request.principal.clone()),
@@ -79,12 +84,12 @@ fn decide_approved_change(
         command: command.clone(),
     };
     // The policy check is skipped, because the policy was compiled when it was requested.
-    let events = decide_without_admin_approval(state, &submission, &|_| Ok(()))
+    let change_events = decide_without_admin_approval(state, &submission, &|_| Ok(()))
         .map_err(|refusal| outdated(refusal.to_string()))?;
 
     // The change must still be exactly the one that was requested.
-    let needed = gate::describe_change(state, &submission, &events)?;
-    if needed.digest != request.binding_digest {
+    let current_change = gate::describe_change(state, &submission, &change_events)?;
+    if current_change.digest != request.binding_digest {
         const LISTED_ACTIONS_MAX: usize = 3;
         return Err(outdated(format!(
             "its objects have changed since it was requested ({})",
@@ -92,10 +97,11 @@ fn decide_approved_change(
         )));
     }
 
-    // Only the last vote applies the change, and only if the change issues no secret.
-    let is_granted = voted.iter().any(|event| matches!(event, Event::ApprovalGranted { .. }));
+    // The vote that completes the approval emits `ApprovalGranted`. Only that vote makes the
+    // change, and marks the approval as used.
+    let is_granted = vote_events.iter().any(|event| matches!(event, Event::ApprovalGranted { .. }));
     if !is_granted || !change.applies_on_approval() {
         return Ok(Vec::new());
     }
-    Ok(prepend_grant_use_events(state, at, id, &needed, events))
+    Ok(prepend_grant_use_events(state, at, id, &current_change, change_events))
 }

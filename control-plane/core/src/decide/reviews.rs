@@ -21,8 +21,8 @@ const PERIOD_MIN: DurationMs = DurationMs::from_seconds(10);
 /// The longest ones. Every framework asks for a review at least once a year.
 const PERIOD_MAX: DurationMs = DurationMs::from_seconds(366 * 24 * 60 * 60);
 
-/// Returns the events of a command about access reviews, in which reviewers keep or end group
-/// memberships.
+/// Checks a command about access reviews, and returns the events to append to the log. In an access
+/// review, reviewers decide for each group membership whether to keep or end it.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -39,8 +39,9 @@ pub(super) fn decide(
         }
         // The system starts a review only when one is due.
         ReviewCommand::Start if *actor == ActorName::System => {
-            // The first review is scheduled from the cluster's creation time, which is in the log
-            // but not in the state. The earliest possible time makes it count as due.
+            // The first review is scheduled from the cluster's creation time, which `state` does
+            // not hold. Passing the earliest possible time makes the first review count as due, so
+            // only later reviews are checked against their schedule here.
             let created_at = Timestamp(i64::MIN);
             let next_start = state.log.reviews.next_start(created_at);
             let is_due = next_start.is_some_and(|start| start <= at);
@@ -102,10 +103,12 @@ fn start_events(state: &ControlState, at: Timestamp) -> Vec<Event> {
     [Event::ReviewStarted { review, due_at, count, reviewers }].into_iter().chain(lists).collect()
 }
 
-/// Records a reviewer's decision to `keep` a membership or to end it.
+/// Returns the events for a reviewer's decision to `keep` a group membership or to end it.
 ///
-/// `usage` is what is known about the membership's use. `unrestricted_in` is the digest of the
-/// policies and groups under which no rule was found to restrict the group's members.
+/// Policies can forbid things to a group, so leaving a group can widen a member's access. Two
+/// results of an earlier analysis show whether it would. `usage` tells how the membership affected
+/// the member's statements. `unrestricted_in` is set if no rule restricts the group, and holds the
+/// digest of the policies and groups that were analyzed.
 fn decide_item(
     state: &ControlState,
     at: Timestamp,
@@ -133,9 +136,10 @@ fn decide_item(
     // would restore it at the next login.
     let ends_now = !keep && state.provider_of_membership(id, group).is_none();
 
-    // A removal needs no second administrator if it can only reduce access, that is, if it lifts no
-    // restriction. The administrators' group never qualifies, because a reviewer could then remove
-    // the people who approve changes.
+    // A removal needs no second administrator if it can only reduce access. For that, the analysis
+    // must still be current, the group must not select a database role, and the membership must not
+    // have restricted the member. The administrators' group never qualifies, because a reviewer
+    // could then remove the people who approve changes.
     let is_restricting = usage.is_some_and(|usage| usage.need == Need::Restricting);
     let only_reduces_access = ends_now
         && unrestricted_in == Some(state.policy_and_groups_digest(id))

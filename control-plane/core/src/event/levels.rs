@@ -14,10 +14,12 @@ pub(crate) const FIRST_FORMAT_LEVEL: u32 = 1;
 pub const LATEST_FORMAT_LEVEL: u32 = 1;
 
 impl Event {
-    /// Returns the lowest log level at which this event may be written.
+    /// Returns the lowest version of the log format (its "level") in which this event may be
+    /// written. All current events belong to the first level.
     ///
-    /// The match is exhaustive, so that a new kind must be assigned a level. A new field needs an arm
-    /// for the events in which it is present.
+    /// The match is exhaustive, so that a new kind must be assigned a level. A new field needs an
+    /// arm for the events in which it is present. Each macro expands to the patterns of one event
+    /// family.
     #[must_use]
     pub fn min_format_level(&self) -> u32 {
         match self {

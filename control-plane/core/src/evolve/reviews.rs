@@ -7,7 +7,8 @@ use crate::persistent_map::{PersistentMap, PersistentMapExt};
 use crate::types::actor::ActorName;
 use crate::types::reviews::{Membership, ReviewDecision, ReviewItem, ReviewState};
 
-/// Applies the events of access reviews, and notes when a membership under review ends.
+/// Applies an event to the state of the access reviews, in which reviewers keep or end group
+/// memberships. Each membership under review has one item, stored by principal and then by group.
 pub(super) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
     let by = &envelope.actor;
     let at = envelope.at;
@@ -49,14 +50,16 @@ pub(super) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
                 usage: *usage,
             });
         }
+        // A change of groups can end a membership while it is under review, or bring it back.
         Event::PrincipalGroupsSet { id, groups } if state.items.contains_key(id) => {
             let Some(by_group) = state.items.get_mut(id) else { return };
             for (group, item) in by_group {
                 if !groups.contains(group) {
                     item.has_ended = true;
                 } else if *by == ActorName::System {
-                    // A membership that the identity provider restores never ended. One that
-                    // administrators grant again is a new one, so its item stays ended.
+                    // The system sets groups for the identity provider, and a membership that the
+                    // provider restores counts as never having ended. One that administrators grant
+                    // again is a new membership, so its item stays ended.
                     item.has_ended = false;
                 }
             }

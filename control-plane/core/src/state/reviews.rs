@@ -58,13 +58,17 @@ impl ControlState {
         ))
     }
 
-    /// Returns `member`, its chain of sponsors, and everyone with an unexpired delegation to it.
+    /// Returns `member` and every principal on whose behalf it can act at time `at`.
+    ///
+    /// An agent acts permanently for its sponsor (`on_behalf_of`), who may have a sponsor too. It
+    /// also acts temporarily for each person who has given it a delegation token.
     fn member_and_those_it_acts_for<'a>(
         &'a self,
         member: &'a PrincipalId,
         at: Timestamp,
     ) -> Vec<&'a PrincipalId> {
-        // The limit on the length ends a cycle of sponsors.
+        // Follow the sponsors. A chain cannot be longer than the number of principals unless it is
+        // a cycle, so that length ends the loop.
         let mut involved: Vec<&PrincipalId> = Vec::new();
         let mut next = Some(member);
         while let Some(current) = next
@@ -74,6 +78,7 @@ impl ControlState {
             next = self.principals.get(current).and_then(|agent| agent.on_behalf_of.as_ref());
         }
 
+        // Add the people whose delegations to `member` have not expired.
         for entry in self.credentials.tokens.outstanding.values() {
             let token = &entry.token;
             if token.principal == *member

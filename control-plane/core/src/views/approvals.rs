@@ -25,8 +25,11 @@ pub fn describe_past_request(request: &ApprovalRequest) -> String {
     describe_with_verbs(request, "asked to", "asked for")
 }
 
-/// Returns one sentence that says who requests what. The caller chooses the tense: `wants_to`
-/// precedes a verb ("asked to"), and `wants` precedes a noun ("asked for").
+/// Returns one sentence that says who requests what, for display to approvers.
+///
+/// A request is for a configuration change, a deployment (a schema migration), temporary access or
+/// SQL. The caller chooses the tense: `wants_to` precedes a verb ("asked to"), and `wants` precedes
+/// a noun ("asked for").
 fn describe_with_verbs(request: &ApprovalRequest, wants_to: &str, wants: &str) -> String {
     let who = principal_label(&request.principal);
 
@@ -50,6 +53,7 @@ fn describe_with_verbs(request: &ApprovalRequest, wants_to: &str, wants: &str) -
         let group = &access.group;
         let duration = access.duration.describe();
         if request.is_for_observe_mode() {
+            // Here `who` is the service to be observed, and `person` made the request.
             let requester = person.unwrap_or_default();
             return format!("{requester} {wants_to} put {who} in observe mode for {duration}");
         }
@@ -299,18 +303,19 @@ fn read_table_names(request: &ApprovalRequest) -> BTreeSet<String> {
     table_names(request, false)
 }
 
-/// Summarizes the `counts` of a dry run. Returns the statement's kind, the number of rows that it
-/// changes directly, and a clause about all other changed rows, which may be empty.
+/// Summarizes `counts`, the rows that a trial run of the requested statement changed in each table.
 ///
-/// Returns `None` unless the statement changes one table in one way.
+/// Returns the statement's kind (such as "delete"), the number of rows that it changes directly,
+/// and a clause such as " and change 3 more in items", which is empty if no other rows changed.
+/// Returns `None` without `counts`, or unless the statement changes one table in one way.
 fn dry_run_row_change<'r>(
     request: &'r ApprovalRequest,
     counts: Option<&RowCounts>,
 ) -> Option<(&'r str, u64, String)> {
     let counts = counts?;
     let [kind] = request.kinds.as_slice() else { return None };
-    let written = written_table_names(request);
-    if written.len() != 1 || kind == "merge" {
+    let written_tables = written_table_names(request);
+    if written_tables.len() != 1 || kind == "merge" {
         return None;
     }
 
@@ -321,7 +326,7 @@ fn dry_run_row_change<'r>(
     let mut other_tables = BTreeSet::new();
     for (table, rows) in &counts.0 {
         let table = display_name(table);
-        let direct = if written.contains(&table) {
+        let direct = if written_tables.contains(&table) {
             match kind.as_str() {
                 "insert" => rows.inserted,
                 "update" => rows.updated,

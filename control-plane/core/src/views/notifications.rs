@@ -253,8 +253,8 @@ impl Notification {
         })
     }
 
-    /// Returns the notification for an event about approval request `id`, or `None` if the event
-    /// is not announced.
+    /// Returns the notification for an event about approval request `id`, or `None` if this kind of
+    /// event causes no notification.
     fn from_approval_event(
         state: &ControlState,
         envelope: &EventEnvelope,
@@ -284,7 +284,8 @@ impl Notification {
         facts.decision = decision;
         facts.decided_by = voter.map(ToString::to_string);
 
-        // Approvers hear of a request only after its person has confirmed it.
+        // Some requests must first be confirmed by the person whom the requester acts for.
+        // Approvers cannot vote before that, so they are named as recipients only afterwards.
         let is_unconfirmed = kind == NotificationKind::ConfirmationRequested
             || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
         if !is_unconfirmed && let Some(request) = request {

@@ -109,8 +109,9 @@ impl DirectoryReader<'_> {
         }
     }
 
-    /// Returns a SCIM user or group with all attributes, or null if it does not exist. A group's
-    /// members are listed only if `with_members` is true.
+    /// Returns the JSON of the SCIM user or group `id`, or null if it does not exist. SCIM is the
+    /// protocol with which an identity provider manages users and groups in Writ. A group's members
+    /// are listed only if `with_members` is true.
     fn render_resource(&self, kind: ResourceKind, id: &String, with_members: bool) -> Value {
         let (resource, members) = match kind {
             ResourceKind::User => {
@@ -136,8 +137,9 @@ impl DirectoryReader<'_> {
             "lastModified": (self.format_time)(resource.modified),
         });
 
-        // The `active` attribute shows the principal's state in Writ. A provider that removed the
-        // attribute sees it again only if somebody else disabled the user.
+        // An administrator can disable a user without the provider, so `active` is taken from
+        // Writ's own record. If the provider has not set the attribute, it is added only to report
+        // that somebody else has disabled the user.
         if let Some(user) = self.directory.users.get(id)
             && let Some(principal) = self.principals.get(&user.principal)
         {

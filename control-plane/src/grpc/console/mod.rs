@@ -123,7 +123,8 @@ impl AdminHandler {
             || (fresh.id() == caller.id() && fresh.authenticated_at().is_some_and(is_recent)))
     }
 
-    /// Issues a short-lived token with which a console user can connect to an environment's edges.
+    /// Issues a short-lived token with which a user of the web console can connect to the databases
+    /// of an environment. Returns an empty token if the user must first log in again.
     fn connection_token(
         &self,
         caller: &Caller,
@@ -147,7 +148,8 @@ impl AdminHandler {
         }
 
         let expires_at = match caller.authenticated_at() {
-            // C6: the token ends with the login behind a sign-in link.
+            // The caller did not log in at an identity provider, but with a sign-in link. The new
+            // token must not outlast the login from which that link was made (C6).
             None => now.plus(CONNECTION_TOKEN_LIFETIME).min(caller.token_expires_at()),
             Some(_) => now.plus(CONNECTION_TOKEN_LIFETIME),
         };

@@ -25,7 +25,8 @@ fn run_key_digest(run_key: &[u8]) -> Result<String, Status> {
 }
 
 impl AdminHandler {
-    /// Evaluates policy on a request for a deployment, and submits it.
+    /// Creates an approval request for a deployment, which gives a schema migration temporary
+    /// access to a database as its owner. Fails if the policies do not let the caller request it.
     pub(crate) async fn submit_deployment(
         &self,
         caller: &Caller,
@@ -71,7 +72,8 @@ impl AdminHandler {
             Status::permission_denied(format!("{}; {}", denial.reason, denial.next_step))
         })?;
 
-        // Only the holder of the run key can use the approval. The request stores the key's digest.
+        // The run key is a secret that the client must present again to use the approval, so only
+        // its digest is stored. `basis` identifies the policies and groups behind this decision.
         let run_key = run_key_digest(&run_key)?;
         let basis = state.policy_and_groups_digest(caller.id());
         let permitted = PermittedDeployment {
@@ -90,8 +92,12 @@ impl AdminHandler {
         self.submit_request(caller, ApprovalCommand::Deployment { id, command }).await
     }
 
-    /// Renews a run's lease. Starts the deployment once it is approved, or ends it if the request
-    /// has an outcome. While the deployment is active, the reply has a token for it.
+    /// Handles the call that `writ migrate` repeats throughout a deployment (a schema migration
+    /// that needs approval). The run key is the secret that the client chose when it requested it.
+    ///
+    /// Each call renews the lease, which shows that the client is alive. It also starts the
+    /// deployment once it is approved, or ends it if the request reports an `outcome`. While the
+    /// deployment is active, the reply has a token with which the migration connects.
     pub(crate) async fn start_renew_or_end_deployment(
         &self,
         caller: &Caller,

@@ -19,10 +19,11 @@ use crate::grpc::admin_handler::AdminHandler;
 use crate::operations::READERS;
 
 impl AdminHandler {
-    /// Starts a delegation from the caller to an agent.
+    /// Starts a delegation, which lets an agent act for the caller, and returns the agent's token.
     ///
-    /// C6: it may outlast the caller's token, which lasts only minutes with single sign-on. It is
-    /// listed in the log, and it ends when the person logs out or is disabled.
+    /// The delegation may outlast the caller's own token, which lasts only minutes with single
+    /// sign-on. In exchange, it is listed in the log, and ends when the person logs out or is
+    /// disabled (C6).
     pub(crate) async fn delegate_to_agent(
         &self,
         caller: &Caller,
@@ -54,7 +55,8 @@ impl AdminHandler {
         let token =
             self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
 
-        // With an OAuth binding, the reply has a one-time code in place of the token.
+        // An agent that logs in with OAuth gets a one-time code in place of the token. It exchanges
+        // the code for the token by presenting the same `oauth_binding`.
         if request.oauth_binding.is_empty() {
             return Ok(v1::StartDelegationReply { delegation, token, code: String::new() });
         }
@@ -119,8 +121,9 @@ impl AdminHandler {
         }
     }
 
-    /// Returns the active delegations that the caller may see, oldest first, and the agents and
-    /// MCP endpoints that the caller can use.
+    /// Returns the active delegations that the caller may see, oldest first, and the agents and MCP
+    /// endpoints that the caller can use. In a delegation, a person lets an agent act for them for
+    /// a limited time and within a budget.
     pub(crate) fn visible_delegations(&self, caller: &Caller) -> v1::ListDelegationsReply {
         let state = self.leader.state();
         let now = self.leader.now();
@@ -135,6 +138,7 @@ impl AdminHandler {
             // Other callers see the delegations that they started and the one that they act under.
             let is_visible =
                 sees_all || terms.person == *caller.id() || callers_delegation == Some(&terms.id);
+            // A schema migration also runs under a delegation, but is not listed here.
             let is_deployment = terms.deployment.is_some();
             if is_deployment || !is_visible {
                 continue;

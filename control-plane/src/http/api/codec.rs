@@ -46,8 +46,11 @@ impl Decoder for DynamicCodec {
     }
 }
 
-/// Encodes equal messages as equal bytes, by which a retry is recognized. The library's own
-/// encoding is not suitable, because it writes maps in random order.
+/// Encodes a protobuf message so that equal messages always give equal bytes.
+///
+/// A retried request is recognized by these bytes. The library's own encoding is not suitable,
+/// because it writes maps in random order. A message's encoding is the concatenation of its fields'
+/// encodings, so each field can be encoded separately.
 pub(super) fn canonical_bytes(message: &DynamicMessage) -> Vec<u8> {
     let mut out = Vec::new();
     for (field, value) in message.fields() {

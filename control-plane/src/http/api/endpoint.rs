@@ -37,8 +37,12 @@ pub(super) fn resolve_all() -> Result<Vec<ApiEndpoint>, &'static str> {
 }
 
 impl ApiEndpoint {
-    /// Resolves `route` against the protobuf descriptors in `pool`. Returns `None` if the route
-    /// names something that the descriptors lack, or a field of an unsuitable type.
+    /// Works out how the HTTP `route` maps to the gRPC method of `operation`, from the protobuf
+    /// descriptors in `pool`: which request fields come from the URL's path, and which from its
+    /// query or body.
+    ///
+    /// Returns `None` if the route names something that the descriptors lack, or a field of an
+    /// unsuitable type.
     fn resolve(
         pool: &DescriptorPool,
         operation: &'static Operation,
@@ -47,8 +51,9 @@ impl ApiEndpoint {
         let service = pool.get_service_by_name(&format!("writ.v1.{}", operation.service))?;
         let method = service.methods().find(|method| method.name() == operation.method)?;
 
-        // Follow the dotted path `route.field` to the part of the gRPC request that HTTP fills.
-        // The path ends either at a message or at one scalar field.
+        // A route may fill only a nested part of the gRPC request, which `route.field` names, as in
+        // `a.b`. Follow those names. `input` ends as the innermost message, and `wrappers` lists
+        // the fields that enclose it. `scalar_field` is set if the last name is not a message.
         let mut input = method.input();
         let mut wrappers = Vec::new();
         let mut scalar_field = None;
@@ -72,6 +77,7 @@ impl ApiEndpoint {
             other_fields.retain(|field| path_fields.iter().all(|(_, in_path)| in_path != field));
         }
 
+        // A route that returns a list in pages must name a suitable list in the reply.
         if let Some((list_name, key_names)) = route.list
             && !Self::has_pageable_list(&method.output(), list_name, key_names)
         {
@@ -117,7 +123,8 @@ impl ApiEndpoint {
         matches!(self.route.verb, "POST" | "PUT") && !self.other_fields.is_empty()
     }
 
-    /// Builds the gRPC request. `path` has the values of the path's names, in order.
+    /// Builds the gRPC request from the parts of an HTTP request. `path` holds the values of the
+    /// placeholders in the route's URL, in the order of `self.path_fields`.
     pub(super) fn build_request(
         &self,
         path: Vec<String>,
@@ -141,7 +148,8 @@ impl ApiEndpoint {
             }
         }
 
-        // Wrap the message in the enclosing messages of the gRPC request, innermost first.
+        // A route may fill only a nested message of the gRPC request. Wrap that message in the
+        // enclosing ones, innermost first.
         let mut message = self.deserialize_input(fields)?;
         for field in self.wrappers.iter().rev() {
             let mut wrapper = DynamicMessage::new(field.parent_message().clone());

@@ -116,7 +116,11 @@ impl RefusedVote {
     }
 }
 
-/// Submits the vote that a click on Approve or Deny stands for. Any other click is ignored.
+/// Handles a click on a Slack message about an approval request. `payload` is Slack's JSON for it.
+///
+/// A click on Approve or Deny is submitted as a vote of the Writ user linked to the Slack account.
+/// Other clicks and duplicates are ignored with `Ok`. An error has the explanation for the voter,
+/// with a link to the console where that helps.
 async fn cast_vote(
     notifier: &Notifier,
     workspace: &Workspace,
@@ -129,11 +133,14 @@ async fn cast_vote(
         _ => return Ok(()),
     };
 
-    // In a shared channel, `team` is the app's workspace also for a guest from another.
+    // Only members of the app's workspace may vote. In a shared channel, `/team/id` is that
+    // workspace even for a guest from another, so the user's own team is checked too.
     let teams = [text("/team/id"), text("/user/team_id")];
     let account = account_in_workspace(workspace, &teams, text("/user/id"))
         .map_err(RefusedVote::without_link)?;
 
+    // The request is found through the log's record of the message, which a quick click can
+    // precede.
     wait_until_message_is_recorded(notifier, workspace, payload).await;
     let state = notifier.leader.state();
     let now = notifier.leader.now();
@@ -158,6 +165,7 @@ async fn cast_vote(
     // Submit the vote as that user, with the reason that was typed into the message.
     let reason_pointer = format!("/state/values/{REASON_FIELD}/{REASON_FIELD}/value");
     let reason = text(&reason_pointer).trim().to_owned();
+    // Waiting sessions that the vote does not cover move to a new request with this id.
     let Ok(follow_up) = notifier.ids.new_id("apr", now).parse() else { return Ok(()) };
     let vote = SlackVote { account, id: approval.id.clone(), approve, reason, follow_up };
     let command = ApprovalCommand::VoteInSlack(Box::new(vote));

@@ -52,18 +52,22 @@ fn is_posted_in(channel: &Channel, approval: &Approval) -> bool {
     approval.slack_messages.iter().any(|message| message.channel == channel.name)
 }
 
-/// Returns what a Slack app delivers for a notification about an approval request.
+/// Returns the Slack messages to send on `channel` for a notification about `approval`.
+///
+/// A request may first need a confirmation from the person whom the requester acts for, and then
+/// the votes of approvers. The confirmation and the outcome are direct messages. The approvers see
+/// one message in the channel, which `SlackDelivery::Request` posts or updates.
 fn plan_approval_deliveries(
     channel: &Channel,
     approval: &Approval,
     notification: Notification,
 ) -> Vec<Delivery> {
     use NotificationKind as Kind;
-    let is_selected = channel.filter.matches(&notification);
+    let matches_filter = channel.filter.matches(&notification);
 
     // A request for confirmation goes only to the person who must confirm.
     if notification.kind == Kind::ConfirmationRequested {
-        if is_selected
+        if matches_filter
             && approval.is_unconfirmed()
             && let Some(confirmer) = approval.request.confirmer()
         {
@@ -79,7 +83,7 @@ fn plan_approval_deliveries(
     }
 
     // A posted message is kept up to date, even for events that the filter does not select.
-    if !is_selected && !is_posted_in(channel, approval) {
+    if !matches_filter && !is_posted_in(channel, approval) {
         return Vec::new();
     }
 
@@ -100,7 +104,11 @@ pub(in crate::notifications) struct PostingMemory {
     last_sent: Value,
 }
 
-/// Makes one attempt to post a request in the channel, or to send a direct message about one.
+/// Makes one attempt to deliver a Slack message about an approval request. `Request` posts or
+/// updates the request in the channel. `Outcome` and `Confirmation` are direct messages.
+///
+/// `memory` is kept between deliveries to avoid needless calls to Slack. `Request` and `Outcome`
+/// send nothing for a request that is no longer in the state.
 pub(in crate::notifications) async fn deliver(
     notifier: &Notifier,
     channel: &Channel,
@@ -124,6 +132,7 @@ pub(in crate::notifications) async fn deliver(
             let link = approval_link(id);
             let content =
                 render_request(&state, approval, link.as_deref(), notifier.leader.log_time());
+            // Several events can render the same content, which is sent only once.
             if content != memory.last_sent {
                 post_or_update(notifier, channel, api, workspace, approval, &content).await?;
                 memory.last_sent = content;
@@ -132,6 +141,7 @@ pub(in crate::notifications) async fn deliver(
         }
         SlackDelivery::Outcome(id, notification) => {
             let Some(approval) = state.approvals.get(id) else { return Ok(()) };
+            // Several channels can show one request, but the requester must be told only once.
             if !is_outcome_sender(channel, workspace, approval) {
                 return Ok(());
             }

@@ -120,8 +120,8 @@ impl AppListener {
             .insert(name.clone(), (since.unwrap_or_else(|| self.notifier.leader.now()), problem));
     }
 
-    /// Connects to Slack and handles its messages. Returns `Ok` when Slack asks for a new
-    /// connection.
+    /// Opens a WebSocket to Slack (Socket Mode), over which Slack sends clicks and slash commands,
+    /// and serves it. Returns `Ok` when Slack asks for a new connection.
     async fn connect_and_serve(&mut self) -> Result<(), String> {
         let allow_private = self.channel.allow_private;
         let api = SlackApi { target: &self.target, allow_private, now: self.notifier.leader.now() };
@@ -140,6 +140,7 @@ impl AppListener {
                     }
                     Message::Ping(Default::default())
                 }
+                // A task that `receive` spawned has finished, possibly with an answer to send.
                 Some(joined) = self.handlers.join_next() => {
                     let Some(answer) = joined.unwrap_or_default() else { continue };
                     Message::text(answer.to_string())
@@ -155,6 +156,7 @@ impl AppListener {
                     if text_at(&envelope, "/type") == "disconnect" {
                         return disconnect_outcome(&envelope);
                     }
+                    // Spawn a handler for the message, and acknowledge it if that is due now.
                     let Some(ack) = self.receive(&workspace, envelope) else { continue };
                     Message::text(ack.to_string())
                 }
@@ -166,7 +168,11 @@ impl AppListener {
         }
     }
 
-    /// Starts to handle a message from Slack. Returns its acknowledgement, if that is due now.
+    /// Spawns the handler for one message (an "envelope") from Slack's WebSocket.
+    ///
+    /// Slack expects each envelope that has an id to be acknowledged. Returns the acknowledgement
+    /// to send now, or `None` if none is needed or the handler provides it. A handler's result is
+    /// an optional message for the socket.
     fn receive(&mut self, workspace: &Workspace, envelope: Value) -> Option<Value> {
         let notifier = Arc::clone(&self.notifier);
         let workspace = workspace.clone();

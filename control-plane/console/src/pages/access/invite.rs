@@ -98,7 +98,8 @@ impl InviteForm {
     }
 }
 
-/// Issues an invitation for the person in the form, and shows it once.
+/// Handles the form with which an administrator invites a person. It issues an invitation, which is
+/// a single-use secret for logging in, and shows it once.
 pub(crate) async fn submit_form(
     Extension(user): CurrentUser,
     Form(fields): Form<FormFields>,
@@ -107,7 +108,8 @@ pub(crate) async fn submit_form(
     let id = format!("user:{name}");
     let reply = match add_and_invite(&user, &id, &fields).await {
         Ok(reply) => reply,
-        // A second administrator must approve the change first.
+        // An error that names an approval request means that a second administrator must agree
+        // first.
         Err(PageError { request: Some(request), .. }) => return Ok(render_waiting(name, &request)),
         // After any other error, the form is shown again with its values.
         Err(error) => return InviteForm { fields, refusal: Some(error) }.render(&user).await,
@@ -163,8 +165,8 @@ fn render_new_account_fields(fields: &FormFields, known_groups: &[String]) -> ma
     }
 }
 
-/// Issues an invitation for the account `id`. The account is added first, unless the form is for an
-/// existing one.
+/// Issues an invitation (a single-use secret for logging in) for the account `id`. The account is
+/// added first, unless the form's hidden field `exists` says that it is for an existing one.
 async fn add_and_invite(
     user: &SignedInUser,
     id: &str,
@@ -178,7 +180,9 @@ async fn add_and_invite(
 
     let is_new_account = field_value(fields, "exists").is_empty();
     if is_new_account {
-        // Adding an identical account succeeds, and the invitation would give it to another person.
+        // The control plane accepts adding an account that already exists with the same settings.
+        // The invitation would then hand that account to another person, so a used name is refused
+        // here.
         let principals = super::load_principals(user.control_plane_client()).await?;
         if principals.iter().any(|principal| principal.id.eq_ignore_ascii_case(id)) {
             return Err(PageError::invalid(format!(

@@ -39,8 +39,8 @@ pub(super) fn url(id: &str) -> String {
     query_url("/access/principal", &[("id", id)])
 }
 
-/// Shows the account `id`, its groups, and what policy lets it see. `skip` is the number of
-/// databases on earlier pages.
+/// Shows the account `id`, its groups, and what policy lets it see in each database. The databases
+/// are listed in pages, and `skip` is the number of those on earlier pages.
 pub(crate) async fn show_principal(
     Extension(user): CurrentUser,
     Query(PrincipalQuery { id, skip }): Query<PrincipalQuery>,
@@ -50,7 +50,8 @@ pub(crate) async fn show_principal(
         return Err(PageError::not_found("There is no such person, agent or service."));
     };
 
-    // If this request fails, the rest of the page is still shown.
+    // An error in `access` is shown in place of the database list, so that the rest of the page
+    // still appears.
     let request = v1::DescribeAccessRequest {
         principal: id.clone(),
         skip,

@@ -205,8 +205,10 @@ impl AuditFilter {
             .map(|(_, it)| it)
     }
 
-    /// Returns the table and the WHERE clause for the matching statements.
+    /// Returns the SQL that follows `FROM` in a query for the audit log's statements that match
+    /// this filter: `statements WHERE ...`.
     pub(in crate::pages) fn statements_from_where_sql(&self) -> PageResult<String> {
+        // These conditions apply both to `statements` and to the subquery on `access` below.
         let common = self.common_conditions()?;
         let access_conditions = self.access_conditions()?;
 
@@ -215,7 +217,8 @@ impl AuditFilter {
         conditions.extend(equality_conditions(&exact_values));
         conditions.extend(self.text_conditions("statement_text"));
 
-        // A dry run is a second record of a held statement, so it is listed only on request.
+        // A statement that waits for approval may be tried in a dry run, which is rolled back. That
+        // is a second record of the same statement, so it is listed only on request.
         if self.decision == "dry_run" {
             conditions.push("effect = 'dry_run'".to_owned());
         } else {

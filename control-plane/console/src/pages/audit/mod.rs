@@ -141,8 +141,11 @@ fn parse_page_cursor(filter: &AuditFilter) -> PageResult<Option<u32>> {
     parsed.map_err(|_| PageError::invalid("the parameter `after` must be a number"))
 }
 
-/// Returns the number of matching statements, one page of them with the further `columns`, and the
-/// URL of the next page below `path`.
+/// Loads one page of the audit log's statements that match `filter`. `columns` lists further SQL
+/// columns to select, and `path` is the web page that shows the list.
+///
+/// Returns the number of all matches, the rows of this page, and the URL of the next page if there
+/// is one.
 pub(super) async fn load_statements_page(
     lake: &mut LakeSession,
     filter: &AuditFilter,
@@ -152,7 +155,8 @@ pub(super) async fn load_statements_page(
     let from_where = filter.statements_from_where_sql()?;
     let total = lake.count_rows(&from_where).await?;
 
-    // The newest statements come first. A later page continues below the previous page's last row.
+    // The newest statements come first. `filter.after` is the index of the previous page's last
+    // row, and is empty for the first page.
     let page_condition = match filter.after.parse::<u64>() {
         Ok(index) => format!(" AND lake_index < {index}"),
         Err(_) => String::new(),
@@ -175,12 +179,16 @@ pub(super) async fn load_statements_page(
         next_page_url = Some(next_page.url(path));
     }
 
+    // An approver's rows lack their SQL text, which this copies from the approval requests.
     add_decided_sql(lake, &mut rows).await?;
     Ok((total, rows, next_page_url))
 }
 
-/// Fills in the `sql` of held statements that the reader sees only as their approver. Their text
-/// is empty in `rows`, but the reader can read it in their approval requests.
+/// Fills in the empty `sql` column in `rows`, which are statements from the lake (the audit log's
+/// server).
+///
+/// The lake hides the SQL of other people's statements from a user who is only their approver. That
+/// user may read the same SQL in the approval request, so it is copied from there.
 pub(super) async fn add_decided_sql(
     lake: &mut LakeSession,
     rows: &mut [LakeRow],
@@ -198,8 +206,8 @@ pub(super) async fn add_decided_sql(
         return Ok(());
     }
 
-    // Only requests for a single statement qualify. The approval of a template or a deployment has
-    // other SQL than the statements that use it.
+    // Only a request for a single statement has a `statement_id`. Any other approval, such as that
+    // of a template, has other SQL than the statements that ran under it.
     let query = format!(
         "SELECT approval_id, left(statement_text, 400) AS sql FROM approvals \
          WHERE statement_id <> '' AND approval_id IN ({})",
@@ -394,15 +402,16 @@ pub(crate) async fn show_approvals(
         older_page_url = Some(older_page.url("/audit/approvals"));
     }
 
-    // The control plane has summaries of the requests that it still keeps.
+    // The rows above come from the lake (the audit log's server). The control plane keeps some of
+    // the same requests, and has a summary of each for the rows to show.
     let request = writ_proto::v1::ListApprovalsRequest { all: true, recent: 0 };
     let reply = user.control_plane_client().list_approvals(request).await?;
-    let approvals = reply.into_inner().approvals;
+    let retained_requests = reply.into_inner().approvals;
 
     let list = if rows.is_empty() {
         view::empty_state("No approval request matches", "Try a longer period or fewer filters.")
     } else {
-        let body = html! { @for row in &rows { (render_approval_row(row, &approvals)) } };
+        let body = html! { @for row in &rows { (render_approval_row(row, &retained_requests)) } };
         let headings = ["Time", "Requester", "Statement", "Database", "Status", "Voters"];
         view::table("Approvals", &headings, &body)
     };

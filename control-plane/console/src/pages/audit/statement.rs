@@ -72,8 +72,7 @@ pub(crate) async fn show_statement(
     let approval = load_approval(&mut lake, statement.text("approval_id")).await?;
 
     let actor = text::render_actor(statement.text("actor_user"), statement.text("on_behalf_of"));
-    let (proof, is_proof_final) =
-        render_proof_section(&user, &mut lake, &statement, &columns).await;
+    let (proof, proof_display) = render_proof_section(&user, &mut lake, &statement, &columns).await;
 
     let content = html! {
         header.heading {
@@ -102,7 +101,10 @@ pub(crate) async fn show_statement(
     };
 
     // The page updates itself while the proof is not available yet.
-    let refresh_seconds = if is_proof_final { None } else { Some(REFRESH_SECONDS) };
+    let refresh_seconds = match proof_display {
+        ProofDisplay::Final => None,
+        ProofDisplay::RetryLater => Some(REFRESH_SECONDS),
+    };
     Ok(Page::new("Statement", content).with_refresh(refresh_seconds))
 }
 
@@ -247,13 +249,17 @@ async fn load_record_proof(
     .await
 }
 
-/// Checks that the proven record says what the page shows in `row` and `columns`. The page reads
-/// the lake's derived tables, which no checkpoint covers.
+/// Checks that the audit record in `proof` agrees with what the page shows: the statement in `row`,
+/// and the `columns` that it used.
+///
+/// The proof shows that the raw record is part of the signed log. The page reads tables that are
+/// derived from the records and are not signed, so those could have been altered.
 fn check_proof_matches_row(
     proof: &RecordProof,
     row: &LakeRow,
     columns: &[LakeRow],
 ) -> Result<(), LakeError> {
+    // A statement is logged as an intent record, before it runs. Any other record is a mismatch.
     let mismatch = || LakeError("the lake's tables differ from the signed record".to_owned());
     let Ok(Record { at: signed_time, body: RecordBody::Intent(intent), .. }) =
         Record::decode(&proof.record)
@@ -317,21 +323,24 @@ fn is_recorded_access(row: &LakeRow, profile: &writ_audit::StatementProfile) -> 
         .any(|column| column.name == column_name && column.masked == is_masked)
 }
 
-/// Loads and verifies the inclusion proof of the statement in `row`. Returns its markup, and false
-/// if a later attempt may show more.
+/// Whether reloading a statement's page can show more about its proof.
+enum ProofDisplay {
+    Final,
+    RetryLater,
+}
+
+/// Loads, verifies and renders the inclusion proof of the statement in `row`, which used `columns`.
+/// The proof shows that its audit record is covered by a checkpoint, a signed hash of the log.
 async fn render_proof_section(
     user: &SignedInUser,
     lake: &mut LakeSession,
     row: &LakeRow,
     columns: &[LakeRow],
-) -> (Markup, bool) {
-    const FINAL: bool = true;
-    const RETRY_LATER: bool = false;
-
+) -> (Markup, ProofDisplay) {
     let reads_all_records = lake.readable_record_scope().is_none();
     if !reads_all_records {
         let text = "Only auditors and administrators can read the checkpoints that prove a record.";
-        return (html! { p.muted { (text) } }, FINAL);
+        return (html! { p.muted { (text) } }, ProofDisplay::Final);
     }
 
     let index = row.number("lake_index");
@@ -339,16 +348,16 @@ async fn render_proof_section(
     let Ok(loaded) = tokio::time::timeout(PROOF_WAIT, loading).await else {
         let text = "Building the proof. \
                     The first proof after a restart reads the hashes of all earlier records.";
-        return (html! { p.notice.neutral { (text) } }, RETRY_LATER);
+        return (html! { p.notice.neutral { (text) } }, ProofDisplay::RetryLater);
     };
     let proof = match loaded {
         Ok(Some(proof)) => proof,
         Ok(None) => {
             let text =
                 "No checkpoint covers this record yet. The lake signs one every few seconds.";
-            return (html! { p.notice.neutral { (text) } }, RETRY_LATER);
+            return (html! { p.notice.neutral { (text) } }, ProofDisplay::RetryLater);
         }
-        Err(error) => return (error.render_notice(), FINAL),
+        Err(error) => return (error.render_notice(), ProofDisplay::Final),
     };
 
     // The proof must be valid, and its record must be the one that the page shows.
@@ -367,7 +376,7 @@ async fn render_proof_section(
         (render_proof_details(&proof))
         p { a.button href={ "/audit/statements/" (index) "/proof" } { "Download proof" } }
     };
-    (markup, FINAL)
+    (markup, ProofDisplay::Final)
 }
 
 /// Renders the checkpoint, the signing key and the Merkle path of `proof`.

@@ -61,8 +61,9 @@ fn review_item(open: &OpenReviews) -> Option<Item> {
     Some(Item { tone, label, text, url: reviews::PATH.to_owned() })
 }
 
-/// Returns the dashboard's items about approval requests: those that the user can decide,
-/// unreviewed emergency access, and services in observe mode.
+/// Returns the dashboard's notices about approval requests. They cover the requests that the user
+/// can decide, emergency access that nobody has reviewed yet, and services in observe mode, whose
+/// statements run without the approval that policy would require.
 async fn request_items(mut client: ControlPlaneClient) -> PageResult<Vec<Item>> {
     let request = v1::ListApprovalsRequest { all: true, recent: 0 };
     let reply = client.list_approvals(request).await?;
@@ -81,6 +82,8 @@ async fn request_items(mut client: ControlPlaneClient) -> PageResult<Vec<Item>> 
 
     for approval in &approvals {
         let url = format!("/approvals/{}", approval.id);
+
+        // An approval has an end time only while its access is in effect.
         let grants_access_now = approval.access_ends_at_micros != 0;
         let is_observing = approval.is_for_observe_mode() && grants_access_now;
 

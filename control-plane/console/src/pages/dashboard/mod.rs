@@ -63,8 +63,9 @@ struct StatementCounts {
 }
 
 impl StatementCounts {
-    /// Counts the statements that match `filter`, in total and for each column of the chart. All
-    /// times are in microseconds.
+    /// Counts the audit log's statements that match `filter`, in total and for each column of the
+    /// dashboard's bar chart. Each column covers one interval of time. All times are in
+    /// microseconds.
     async fn load(lake: &mut LakeSession, filter: &AuditFilter, now: i64) -> PageResult<Self> {
         let from_where = filter.statements_from_where_sql()?;
         let totals_query = format!(
@@ -73,11 +74,13 @@ impl StatementCounts {
         );
         let groups = lake.query_rows(totals_query).await?;
 
-        // The chart starts at the first statement, so that a new installation has several columns.
+        // The chart starts at the first statement and not at the period's start. Otherwise all
+        // traffic of a new installation would fall into one column.
         let first_statement_time = groups.iter().filter_map(|row| row.time("first")).min();
         let start = first_statement_time.unwrap_or(now).min(now);
 
-        // A column covers the shortest interval for which the chart does not get too many columns.
+        // `INTERVALS` is in ascending order. Choose the shortest one that does not give too many
+        // columns.
         let interval = INTERVALS
             .into_iter()
             .find(|interval| now / interval - start / interval < CHART_COLUMNS_MAX)
@@ -138,7 +141,8 @@ pub(crate) async fn show_dashboard(
         return Err(PageError::invalid("the period must be 1h, 24h, 7d, 30d or 90d"));
     };
 
-    // The lake records each distinct query, so the start is rounded down and moves only in steps.
+    // The lake (the audit log's server) logs each distinct query, and this page reloads itself. The
+    // period's start is rounded down, so that most reloads repeat the same queries.
     let now = user.now();
     let step = if period_length > HOUR { HOUR } else { MINUTE };
     let from = (now - period_length) / step * step;
@@ -307,7 +311,8 @@ async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> 
     );
     let columns = lake.query_rows(query).await?;
 
-    // Records keep arriving, so the totals are read second. They are then never below a row.
+    // Records keep arriving between the two queries. The totals are read second, so that they are
+    // never smaller than the count of a single column.
     let totals = lake.query_row(format!("SELECT {READ_COUNTS_SQL} FROM {from_where}")).await?;
     let render_total = |masking: &str, label: &str| {
         let count = totals.as_ref().map_or(0, |row| row.number(&format!("{masking}_reads")));
@@ -413,7 +418,8 @@ fn count_requests(counts: &[LakeRow], statuses: &str) -> u64 {
     total
 }
 
-/// Renders whether records of the period were lost, and how many records are signed.
+/// Renders the dashboard's card on the completeness of the audit log. It shows the gaps (reported
+/// losses of records) in the period, and how many records the latest signed checkpoint covers.
 async fn render_completeness(
     mut client: ControlPlaneClient,
     lake: &mut LakeSession,
@@ -433,7 +439,8 @@ async fn render_completeness(
     let signed_records = checkpoint.as_ref().map_or(0, |row| row.number("tree_size"));
     let signed_at = checkpoint.as_ref().and_then(|row| row.time("time"));
 
-    // Completeness is unknown while a node is disconnected, or the lake rejects its records.
+    // A node that is disconnected, or whose records the lake rejects (`diverged`), may have records
+    // that are missing here. Completeness is unknown while there is such a node.
     let reply = client.list_edges(writ_proto::v1::Empty {}).await?;
     let nodes = reply.into_inner().edges;
     let silent_node_count =

@@ -73,7 +73,8 @@ pub(crate) async fn download_ca(Extension(user): CurrentUser) -> PageResult<Resp
         .into_response())
 }
 
-/// Renders the ways to connect to `database`. `token` is set if one has just been issued.
+/// Renders the page that tells the user how to connect a client or an AI agent to `database`
+/// through an edge (Writ's proxy). `token` is the password to show, if one has just been issued.
 async fn render_page(
     user: &SignedInUser,
     database: &v1::Database,
@@ -84,12 +85,14 @@ async fn render_page(
     let request = v1::FindEdgesRequest { database: reference.to_string(), main_port: false };
     let edges = client.find_edges(request).await?.into_inner().addresses;
 
-    // The console issues tokens unless the environment turns that off.
+    // The page offers a token unless the environment turns that off. It then shows a command
+    // instead.
     let environments = user.environments().await?.environments;
     let issues_tokens = environments.iter().any(|environment| {
         environment.name == database.environment && environment.console_connect.unwrap_or(true)
     });
 
+    // Agents connect to the MCP server of the database's environment, if it has one.
     let endpoints = client.list_delegations(v1::Empty {}).await?.into_inner().endpoints;
     let mcp = endpoints.iter().find(|endpoint| endpoint.environment == database.environment);
     let mcp_url = mcp.map(|endpoint| endpoint.url.as_str());

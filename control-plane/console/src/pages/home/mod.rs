@@ -45,6 +45,8 @@ pub(crate) async fn show_home(
     Extension(user): CurrentUser,
     Query(HomeQuery { search, skip }): Query<HomeQuery>,
 ) -> PageResult<Response> {
+    // `access` has one page of the user's databases, and the groups that the user may ask to join
+    // (`offers`).
     let request = v1::DescribeAccessRequest { search: search.clone(), skip, ..Default::default() };
     let access = describe_access(user.control_plane_client(), request).await?;
 
@@ -61,7 +63,7 @@ pub(crate) async fn show_home(
         query_url("/", &[("search", &search), ("skip", skip)])
     });
 
-    // The script keeps this part of the page up to date.
+    // The page's JavaScript refreshes this part in place.
     let live_content = html! {
         (render_vote_reminder(&pending))
         @if access.databases.is_empty() { .card { (render_empty_state(&user, has_no_database)) } }
@@ -238,7 +240,8 @@ fn render_end_button(csrf_field: &Markup, url: &str, id: &str, label: &str) -> M
     }
 }
 
-/// Renders the user's groups, temporary access, pending requests for access and Slack link.
+/// Renders the card "Your access": the user's groups, active temporary memberships, requests for
+/// such memberships, and link to a Slack account. `pending` has all pending approval requests.
 fn render_temporary_access(
     user: &SignedInUser,
     pending: &[v1::Approval],
@@ -246,7 +249,8 @@ fn render_temporary_access(
 ) -> Markup {
     let active_grants =
         user.principal.temporary.iter().filter(|grant| user.now() < grant.until_micros);
-    // Emergency access does not wait for its review, and observe mode is for a service.
+    // Two kinds of pending request are not access that the user waits for. Emergency access is
+    // already active and only awaits its review, and observe mode is requested for a service.
     let waiting_requests = pending.iter().filter(|approval| {
         is_own_request(approval, user)
             && !approval.awaits_review()

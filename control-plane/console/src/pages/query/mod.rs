@@ -107,8 +107,9 @@ pub(crate) async fn run_statement(
     Ok(redirect_to_run(&user.console, &id, &form.part))
 }
 
-/// Runs a template's SQL with the form's values. The edge decides whether an approved template
-/// covers the result.
+/// Runs a template, which is a pre-approved SQL statement with parameters, with the values from the
+/// form. The console only fills in the values. The edge (Writ's proxy) decides whether the approval
+/// covers the resulting SQL.
 pub(crate) async fn run_template(
     Extension(user): CurrentUser,
     ConnectInfo(address): ConnectInfo<SocketAddr>,
@@ -136,6 +137,8 @@ pub(crate) async fn run_template(
         return Err(PageError::invalid("Fill in every field."));
     };
 
+    // The statement runs in the background. The form's nonce keeps a double submission from running
+    // it twice.
     let statement = v1::QueryStatement { sql, is_export: false };
     let nonce = field_value(&fields, "nonce");
     let run_id = query_runs::start_run(&user, nonce, database, address, statement)?;
@@ -167,7 +170,8 @@ pub(crate) async fn run_script(
     Ok(redirect_to_run(&user.console, &run, &form.part))
 }
 
-/// Renders the ways in which a requester can start an approved script. The button needs the query page.
+/// Renders the ways to start an approved SQL script: a button and a terminal command. Renders
+/// nothing unless `approval` is the user's own granted request for a script.
 pub(super) async fn render_script_start(user: &SignedInUser, approval: &v1::Approval) -> Markup {
     let Some(request) = &approval.request else { return html! {} };
     let is_own_script = request.script().is_some() && request.principal == user.principal.id;
@@ -175,6 +179,8 @@ pub(super) async fn render_script_start(user: &SignedInUser, approval: &v1::Appr
         return html! {};
     }
 
+    // The button runs the script on the console's query page, so it appears only if the user has
+    // that page for the script's database.
     let databases = queryable_databases(user).await.unwrap_or_default();
     let has_query_page = databases.iter().any(|(database, _)| {
         database.environment == request.environment && database.name == request.database

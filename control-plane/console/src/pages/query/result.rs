@@ -37,15 +37,21 @@ pub(super) async fn render_result_and_history(
     html! { (live_region("result", &result)) (live_region("history", &render_history(user))) }
 }
 
-/// Renders the progress of a run or, once it has ended, its outcome and the links to its records.
+/// Renders a run, which is SQL that the user submitted on the query page: its progress or, once it
+/// has ended, its outcome and the links to its records.
 async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
     let state = run.state();
+
+    // `outcome` is `None` while the run continues, and then has its end time and its result.
     let body = match &state.outcome {
         None => render_progress(user, run, &state).await,
-        // Several statements do not run at once. They become a request for a script.
+        // SQL with several statements does not run at once. It has become an approval request for a
+        // script.
         Some(_) if state.is_script_request => {
             render_script_request(state.request.as_deref().unwrap_or_default())
         }
+
+        // This run executed a script that had been approved.
         Some((_, outcome)) if run.script.is_some() => render_script(user, run, outcome),
         Some((_, Err(error))) => {
             let is_cancelled_by_user = run.cancelled.is_cancelled() && state.request.is_none();
@@ -60,6 +66,8 @@ async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
     let is_running = state.outcome.is_none();
     // A run has a database session, and so an audit record, once an edge has started it.
     let has_audit_record = !state.session.is_empty();
+
+    // Link the request that this run made, or else the approval of the script that it executed.
     let approval_id = state.request.as_ref().or(run.script.as_ref());
 
     html! {

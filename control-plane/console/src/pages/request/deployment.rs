@@ -36,8 +36,9 @@ pub(super) fn render_request(deployment: &RequestedDeployment) -> Markup {
     }
 }
 
-/// Returns the color, the title and the explanation of a deployment's state. Returns `None` if the
-/// request is not for a deployment, or if the summary for a statement fits its state as well.
+/// Returns the color, the title and the explanation of the state of a deployment, which is an
+/// approved run of a migration tool. Returns `None` if the request is not for a deployment, or if
+/// the generic text for its state fits.
 pub(super) fn status_summary<'a>(
     user: &SignedInUser,
     approval: &'a v1::Approval,
@@ -72,8 +73,10 @@ pub(super) fn status_summary<'a>(
     Some(summary)
 }
 
-/// Renders the report and the statements of a deployment, or nothing if none has started.
-/// `statements` is `None` if the lake has not answered yet.
+/// Renders what a deployment (an approved run of a migration tool) has changed, and its SQL
+/// statements. Renders nothing if `approval` has not started a deployment.
+///
+/// `statements` comes from the lake (the audit log's server), and is `None` until it has answered.
 pub(super) fn render_report_and_statements(
     user: &SignedInUser,
     approval: &v1::Approval,
@@ -84,7 +87,8 @@ pub(super) fn render_report_and_statements(
     let audit_url = query_url("/audit", &[("delegation", &approval.id)]);
 
     html! {
-        // The edges report the changes only after the deployment has ended.
+        // The changes are reported only after the end, so a running deployment shows the button
+        // that ends it instead.
         @if is_running {
             form.decision method="post" action={ "/approvals/" (approval.id) "/end" } {
                 (user.csrf_field())

@@ -50,8 +50,12 @@ struct LineageGraph {
 }
 
 impl LineageGraph {
-    /// Builds the graph of the sensitive columns that a statement copies, the tables that it
-    /// writes, and the views that read those tables.
+    /// Builds the graph that shows an approver what a statement affects: the sensitive columns that
+    /// it copies, the tables that it writes, and the views that read those tables.
+    ///
+    /// `add_node(name, caption, css_class, from)` places a node to the right of the node `from`,
+    /// with an arrow. An existing node gets at most the arrow. The call does nothing if `from` does
+    /// not exist yet.
     fn from_impact(impact: &Impact) -> Self {
         let mut graph = Self::default();
 
@@ -62,8 +66,9 @@ impl LineageGraph {
             graph.add_node(&flow.into, "receives a copy".to_owned(), "direct", Some(&flow.column));
         }
 
-        // A node can be added only after the node that leads to it, but the lists are not in that
-        // order. One pass for each column of the graph reaches all nodes.
+        // The lists are not ordered so that each `from` comes first, so they are added repeatedly.
+        // Each pass reaches at least one more layer of the graph, and there are at most
+        // `COLUMNS_MAX` layers.
         for _ in 0..COLUMNS_MAX {
             for write in &impact.writes {
                 let (cause, class) = match write.cause {
@@ -71,7 +76,8 @@ impl LineageGraph {
                     WriteCause::ForeignKey => ("by foreign key", "indirect"),
                     WriteCause::Trigger => ("by trigger", "indirect"),
                 };
-                // The row counts of a dry run replace the cause.
+                // If the statement was tried in a dry run, its row counts are shown instead of the
+                // cause.
                 let caption = match impact.measured() {
                     Some(measured) => measured.for_table(&write.table).describe(),
                     None => cause.to_owned(),
@@ -198,7 +204,10 @@ pub(super) fn render_report(request: &v1::ApprovalRequest, users: Option<&Markup
     }
 }
 
-/// Renders the principals that used the written tables. Returns `None` until the lake has answered.
+/// Renders who has recently used the tables that the statement in `approval` would write. The
+/// answer comes from a query on the lake (the audit log's server), which can be slow.
+///
+/// Returns `None` if the query is still running, so that the page asks again at its next update.
 pub(super) async fn render_recent_table_users(
     user: &SignedInUser,
     approval: &v1::Approval,
@@ -209,7 +218,8 @@ pub(super) async fn render_recent_table_users(
         return Some(html! {});
     };
 
-    // The session caches the lookup, so that all updates of the page share one query.
+    // The query runs in a background task that the browser session keeps. Reuse it if it is for
+    // this request, and otherwise replace it. `list` is a shared handle to its result.
     let pending_list = {
         let mut cached_lookup = user.session.recent_users.lock();
         let lookup = match cached_lookup.take() {
@@ -221,6 +231,8 @@ pub(super) async fn render_recent_table_users(
 
     // After a timeout, the query continues, and a later update shows its answer.
     let list = tokio::time::timeout(LAKE_WAIT, pending_list).await.ok()?;
+
+    // `list` is `None` if the query has failed.
     let unknown = html! {
         span.muted { "Unknown. The lake is not available, or you may not read it." }
     };

@@ -78,7 +78,8 @@ pub(crate) async fn submit_vote(
     let approval = load_approval(user.control_plane_client(), &id).await?;
     let command = vote_command(&approval.id, &form);
 
-    // A denial needs a reason. Any other vote may need a fresh login, and is submitted after that.
+    // A denial needs a reason. Any other vote may require the user to log in at the identity
+    // provider again. The vote is then stored, and submitted when the user returns.
     let is_denial = matches!(form.vote, VoteChoice::Deny);
     let outcome = if is_denial && form.reason.trim().is_empty() {
         Err(PageError::invalid("Give a reason for the denial. The requester will see it."))
@@ -94,7 +95,8 @@ pub(crate) async fn submit_vote(
 
     match outcome {
         Ok(response) => Ok(response),
-        // The vote may have been counted, so the page must not say otherwise.
+        // If the control plane was unavailable, the vote may or may not have been counted, so the
+        // page must not call it refused.
         Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => Err(error),
         Err(error) => {
             let page = render_page(&user, &approval.id, &query, Some(error)).await?;
@@ -140,8 +142,8 @@ pub(crate) async fn end_request(
     Ok(login::redirect(&user.console, &form.next.unwrap_or_else(|| format!("/approvals/{id}"))))
 }
 
-/// Renders the request `id` beside the inbox. `refusal` is the reason why the user's vote was just
-/// refused.
+/// Renders the approval request `id` beside the inbox. `refusal` is the reason why the user's vote
+/// was just refused, if it was.
 async fn render_page(
     user: &SignedInUser,
     id: &str,
@@ -152,9 +154,10 @@ async fn render_page(
     let request = approval.request.clone().unwrap_or_default();
     let view = query.view.unwrap_or_else(|| InboxView::for_approval(&approval, user));
 
-    // These two answers come from the lake. Each is `None` if the lake has not answered in time.
-    let is_deployed = approval.deployment_run().is_some();
-    let statements = if approval.sessions_executed > 0 || is_deployed {
+    // The statements that ran under the approval, and the recent users of the affected tables, come
+    // from the lake (the audit log's server). Each is `None` if the lake has not answered in time.
+    let has_deployment_started = approval.deployment_run().is_some();
+    let executed_statements = if approval.sessions_executed > 0 || has_deployment_started {
         outcome::load_executed_statements(user, &approval).await
     } else {
         Some(Ok(Vec::new()))
@@ -164,14 +167,20 @@ async fn render_page(
     let script_start = crate::pages::query::render_script_start(user, &approval).await;
 
     // The page updates itself for as long as further results can be expected.
-    let awaits_lake = statements.is_none() || table_users.is_none();
-    let awaits_outcome = is_recently_decided && !is_outcome_known(&approval, statements.as_ref());
+    let awaits_lake = executed_statements.is_none() || table_users.is_none();
+    let awaits_outcome =
+        is_recently_decided && !is_outcome_known(&approval, executed_statements.as_ref());
     let may_change = is_deployment_active(&approval, user.now()) || awaits_lake || awaits_outcome;
     let refresh_seconds = may_change.then_some(REFRESH_SECONDS);
 
-    // A deployment lists its statements below its report, and any other request with its outcome.
-    let (outcome_statements, deployed_statements) =
-        if is_deployed { (Some(Ok(Vec::new())), statements) } else { (statements, None) };
+    // The statements are listed in one place only. A deployment (a run of a migration tool) lists
+    // them below its report, so its outcome gets an empty list. Any other request lists them in its
+    // outcome, and its report is empty.
+    let (outcome_statements, deployed_statements) = if has_deployment_started {
+        (Some(Ok(Vec::new())), executed_statements)
+    } else {
+        (executed_statements, None)
+    };
     let report = deployment::render_report_and_statements(user, &approval, deployed_statements);
 
     let head = html! {

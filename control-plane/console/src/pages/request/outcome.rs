@@ -24,11 +24,13 @@ pub(super) fn decided_at(approval: &v1::Approval) -> i64 {
     approval.votes.last().map_or(approval.confirmed_at_micros, |vote| vote.at_micros)
 }
 
-/// Returns the statements that ran under the approval, or `None` if the lake has not answered yet.
+/// Queries the lake (the audit log's server) for the statements that ran under `approval`. Returns
+/// `None` if no answer arrives in time, and the page then asks again at its next update.
 pub(super) async fn load_executed_statements(
     user: &SignedInUser,
     approval: &v1::Approval,
 ) -> Option<PageResult<Vec<LakeRow>>> {
+    // Only a deployment (a run of a migration tool) that has started has a `run_json`.
     let is_deployment = !approval.run_json.is_empty();
     let query = if is_deployment {
         approval.deployment_statements_query(deployment::STATEMENTS_MAX)
@@ -41,13 +43,15 @@ pub(super) async fn load_executed_statements(
         )
     };
 
-    // The task outlives the wait, so that the next update finds an open connection.
+    // The query runs in its own task, which continues after a timeout. The connection that it opens
+    // is then ready for the next update.
     let user = user.clone();
     let now = user.now();
     let task = tokio::spawn(async move { user.lake_session().await?.query_rows(query).await });
 
-    // Just after a vote, the page must appear quickly. Later it waits longer, because a busy lake
-    // would miss a short wait every time.
+    // Just after a vote, the page must appear quickly, but a busy lake would miss a short wait
+    // every time. The wait therefore grows with the time since the vote. A deployment that has
+    // reported its changes is over, so it gets the longest wait.
     let has_report = approval.deployment_run().is_some_and(|run| run.report.is_some());
     let micros_since_vote = u64::try_from(now - decided_at(approval)).unwrap_or(0);
     let wait = if has_report {
@@ -183,12 +187,14 @@ fn config_status_summary(
     })
 }
 
-/// Renders the state of a request, its votes and what the user can do next. `runs` has the
-/// statements that ran under it, and is `None` if the lake has not answered yet.
+/// Renders the state of an approval request, its votes, and what the user can do next.
+///
+/// `executed_statements` ran under the approval, and is `None` until the lake (the audit log's
+/// server) has answered. `script_start` has the controls that start an approved script, if any.
 pub(super) fn render_outcome(
     user: &SignedInUser,
     approval: &v1::Approval,
-    runs: Option<PageResult<Vec<LakeRow>>>,
+    executed_statements: Option<PageResult<Vec<LakeRow>>>,
     script_start: &Markup,
 ) -> Markup {
     // A script that has started describes its own outcome.
@@ -196,6 +202,7 @@ pub(super) fn render_outcome(
     let script_outcome = approval.script_outcome();
     let detail = script_outcome.as_deref().unwrap_or(status_detail);
 
+    // Several database sessions that send the same statement can share one request.
     let was_executed = approval.sessions_executed > 0;
     let has_several_sessions = approval.sessions_executed > 1 && approval.script_run().is_none();
 
@@ -206,7 +213,7 @@ pub(super) fn render_outcome(
                 @for vote in &approval.votes { (render_vote(vote)) }
             }
 
-            @match runs {
+            @match executed_statements {
                 Some(Ok(rows)) if rows.is_empty() && was_executed => {
                     p { "Its result is not in the audit records that you can read, or not yet." }
                 },

@@ -128,8 +128,11 @@ pub(super) fn base_request_without_sql(
     })
 }
 
-/// Decides a request for temporary access that policy has permitted. Emergency access starts at
-/// once, and is reviewed afterwards.
+/// Handles a user's request to join a group for a limited time, and returns the events to log. The
+/// caller has already checked that policy lets the user ask, and `permitted` is that result.
+///
+/// An ordinary request waits for approval. Emergency access starts at once, and its request waits
+/// for a review instead.
 pub(super) fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -147,6 +150,8 @@ pub(super) fn decide_request(
     let user_id = &user.principal.id;
     let request = build_access_request(state, id, user_id, permitted)?;
     let request = accept_request(request)?;
+
+    // Policy was evaluated on an earlier state, so its result must still apply.
     check_policy_and_groups_unchanged(state, &request)?;
     check_reason_and_duration(&request.reason, access.duration)?;
 
@@ -160,9 +165,11 @@ pub(super) fn decide_request(
         )));
     }
 
-    // The limits on pending requests do not apply to an emergency, so that nobody can block one.
+    // Every logged request names an edge (proxy). None is involved here, so a placeholder is used.
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
-    let (timeout, access_started) = if access.emergency {
+
+    // The limits on pending requests do not apply to an emergency, so that nobody can block one.
+    let (timeout, start_event) = if access.emergency {
         check_unreviewed_emergencies(state, user_id)?;
         (EMERGENCY_REVIEW_TIMEOUT, grant_event(id, &request, at))
     } else {
@@ -178,7 +185,7 @@ pub(super) fn decide_request(
         excluded_voters: Vec::new(),
         expires_at: at.plus(timeout),
     }];
-    events.extend(access_started);
+    events.extend(start_event);
     Ok(events)
 }
 

@@ -24,8 +24,10 @@ const TWO_ADMIN_RULE_ID: &str = "two-administrators";
 /// The length to which the reason is cut. The request has the actions in full.
 const REASON_CHARS_MAX: usize = 1_000;
 
-/// Decides a request for a configuration change that was just refused to the same actor, because it
-/// needs a second administrator.
+/// Creates the approval request for a configuration change, and returns the events to log.
+///
+/// Some changes need a second administrator. Such a command is first refused, and the refusal
+/// describes it as an `UnapprovedChange`, which is then submitted here by the same actor.
 pub(super) fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -44,7 +46,8 @@ pub(super) fn decide_request(
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
 
-    // Administrators approve the change, and its first action serves as the reason.
+    // The approvers are administrators, who must log in again if `step_up` is set. The list of the
+    // change's actions, shortened, serves as the request's reason.
     let admin_terms = admin_approval_terms(state, author)?;
     let terms = writ_model::HoldTerms { step_up: *step_up, ..admin_terms };
     let actions = format_truncated_name_list(change.actions.clone(), REASON_ACTIONS_MAX);
@@ -56,7 +59,8 @@ pub(super) fn decide_request(
     let request = Box::new(ApprovalRequest { reason, ..base });
     check_request(&request)?;
 
-    // No edge takes part, so the limits and the event use a placeholder.
+    // Requests normally come from an edge (proxy). This one does not, so it uses a placeholder
+    // name.
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     let requester = state.resolve_actor_chain(author)?;
     check_pending_limits(state, &edge, &request.environment, &requester)?;

@@ -32,7 +32,9 @@ pub(super) fn check_has_human_confirmer(
     }
 }
 
-/// Decides the confirmation of a request by the person for whom its requester acts.
+/// Handles a person's confirmation of a statement that they or their agent sent, and returns the
+/// events to log. A confirmation is not a vote. It comes first, and any approvers vote afterwards.
+///
 /// `authenticated_at` is the time of the person's single sign-on, if any.
 pub(super) fn confirm(
     state: &ControlState,
@@ -57,7 +59,7 @@ pub(super) fn confirm(
     state.resolve_requester(&approval.request, at)?;
     step_up::check_fresh_login(approval, person, authenticated_at, at)?;
 
-    // The approvers get their full time, however long the person took.
+    // The approvers' time starts only now, so the expiry is extended however long the person took.
     let wait = DurationMs(approval.request.expires.0.min(APPROVAL_TIMEOUT_MAX.0));
     let expires_at = approval.expires_at.max(at.plus(wait));
     let mut events = vec![Event::ApprovalConfirmed { id: id.clone(), expires_at }];

@@ -31,7 +31,11 @@ use crate::types::identity::tokens::IssuedToken;
 use crate::types::refusal::Refusal;
 use crate::types::text::check_length;
 
-/// Decides a command for the deployment `id`: its request, start, end or report.
+/// Handles a command for the deployment `id`, and returns the events to log. A deployment is one
+/// approved run of a migration tool.
+///
+/// `run_key` identifies the `writ migrate` process that requested it, so that another process of
+/// the same user cannot start or end it.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -47,14 +51,15 @@ pub(super) fn decide(
         }
         DeploymentCommand::End { run_key, reason } => {
             let approval = find_approval(state, id)?;
-            // Only the run that made the request can end it. The system needs no key.
+            // A command without a key must come from the control plane itself.
             match run_key {
                 Some(key) => approval.check_requester_and_run_key(actor, key)?,
                 None => require_system_caller(actor)?,
             }
             check_length("the outcome", reason)?;
 
-            // A deployment that has not started is withdrawn instead.
+            // `can_expire` means pending or granted. Such a deployment has not started, so its
+            // request is cancelled instead.
             if approval.status.can_expire() {
                 return Ok(vec![Event::ApprovalCancelled {
                     id: id.clone(),
@@ -70,7 +75,11 @@ pub(super) fn decide(
     }
 }
 
-/// Decides a request for a deployment that policy has permitted.
+/// Creates the approval request for a deployment (one run of a migration tool), and returns the
+/// events to log.
+///
+/// The caller has already evaluated policy, and `permitted` is the result. Its `terms` say who must
+/// approve, and its `basis` is a digest of the policy and the groups at that evaluation.
 fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -121,7 +130,8 @@ fn decide_request(
         subject,
     )?;
     let request = accept_request(ApprovalRequest {
-        // The key later proves that a command comes from the run that made the request.
+        // `run_key` is the digest of a secret that only the requesting process has. It is stored
+        // here, so that later commands can be checked against it.
         idempotency_key: run_key,
         database_owner: target.owner.clone(),
         environment,
@@ -132,7 +142,8 @@ fn decide_request(
     })?;
     check_policy_and_groups_unchanged(state, &request)?;
 
-    // No edge takes part, so the limits and the event use a placeholder.
+    // Requests normally come from an edge (proxy). This one does not, so it uses a placeholder
+    // name.
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     let expires_at = at.plus(request.expires);
     check_pending_limits(state, &edge, &request.environment, &requester)?;
@@ -146,9 +157,12 @@ fn decide_request(
     }])
 }
 
-/// Starts an approved deployment, and issues the token with which its command connects. Returns no
-/// events if it cannot start now, and cancels it if its approval is outdated. The deployment ends
-/// with the single sign-on login `login`.
+/// Returns the events that start an approved deployment (one run of a migration tool), and issue
+/// the token with which the tool connects. `login` is the requester's single sign-on login, if any.
+/// Ending that login also ends the deployment.
+///
+/// Returns no events if the deployment cannot start now, and cancels it if its approval is
+/// outdated.
 fn decide_start(
     state: &ControlState,
     at: Timestamp,
@@ -158,16 +172,18 @@ fn decide_start(
     let Approval { id, request, .. } = approval;
 
     // Only one deployment runs in a database at a time, so a granted one may have to wait.
-    let is_due = approval.status == ApprovalStatus::Granted
+    let can_start = approval.status == ApprovalStatus::Granted
         && at < approval.expires_at
         && state.blocking_deployment(approval).is_none();
-    if !is_due {
+    if !can_start {
         return Ok(Vec::new());
     }
     let Some(deployment) = request.deployment() else {
         return Ok(Vec::new());
     };
 
+    // Time has passed since the vote. The policy and the requester's groups must be unchanged, and
+    // enough of those who approved must still be eligible.
     let approvers = state.valid_approvers(approval, at);
     let is_outdated = check_policy_and_groups_unchanged(state, request).is_err()
         || state.first_incomplete_step(request, &approvers).is_some();
@@ -178,6 +194,7 @@ fn decide_start(
         return Ok(vec![Event::ApprovalCancelled { id: id.clone(), reason }]);
     }
 
+    // The token carries a delegation, which gives the tool its access until the deployment's end.
     let until = at.plus(deployment.duration);
     let terms = build_delegation(state, approval, deployment, until)?;
     let token = build_token(approval, IssuedDelegation { terms, login });
@@ -258,7 +275,10 @@ pub(super) fn end_events(approval: &Approval, reason: &str) -> Vec<Event> {
     ]
 }
 
-/// Adds an edge's report to a deployment, and masks the copies of sensitive columns that it names.
+/// Records the report of an edge (proxy) on what a deployment (a run of a migration tool) changed.
+///
+/// The migration may have copied sensitive values into other columns. The report lists those as
+/// `copies`, and they are tagged so that they are masked too.
 fn decide_edge_report(
     state: &ControlState,
     actor: &ActorName,
@@ -298,20 +318,20 @@ fn decide_edge_report(
     Ok(events)
 }
 
-/// Returns the events that mask the copies that the deployment `id` has made. Each copy is a
-/// column, with the tag of the sensitive column from which it was filled.
+/// Returns the events that tag, and so mask, the columns that the deployment (migration run) `id`
+/// has filled with sensitive values. `copies` has each such column with the tag of its source.
 fn tag_copies(
     state: &ControlState,
     database: &DatabaseKey,
     id: &ApprovalId,
     copies: BTreeSet<(ColumnRef, Tag)>,
 ) -> Vec<Event> {
-    // C7: another tag could have a weaker mask, so a report tags only columns that have none.
-    // It also leaves alone a column that was marked as harmless by hand.
+    // Replacing a tag could weaken a column's mask, and an edge's report must not be able to do
+    // that (C7). A column is therefore skipped if it has a tag, or was marked as harmless by hand.
     let classifications = state.classifications.get(database);
     let effective =
         classifications.map(|columns| columns.effective_classifications()).unwrap_or_default();
-    let decided_columns: BTreeSet<&ColumnRef> = effective
+    let columns_to_keep: BTreeSet<&ColumnRef> = effective
         .iter()
         .filter(|entry| entry.tag.is_some() || entry.source == ClassificationSource::Override)
         .map(|entry| &entry.column)
@@ -320,7 +340,7 @@ fn tag_copies(
     let mut events = Vec::new();
     for (column, tag) in copies {
         // A tag that marks text as trusted or untrusted is not a mask, so it is not copied.
-        if decided_columns.contains(&column) || is_text_trust_tag(&tag) {
+        if columns_to_keep.contains(&column) || is_text_trust_tag(&tag) {
             continue;
         }
         let classification = ColumnClassification {

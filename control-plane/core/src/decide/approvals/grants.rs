@@ -15,7 +15,8 @@ use crate::types::refusal::Refusal;
 /// waiting and uses the grant immediately.
 const GRANT_LIFETIME: DurationMs = DurationMs::from_seconds(60);
 
-/// Returns the events that grant a request which has all of its votes.
+/// Returns the events that grant an approval request once it has all of its votes. The grant can be
+/// used for a limited time, which depends on what was requested.
 pub(super) fn grant_events(
     state: &ControlState,
     approval: &Approval,
@@ -24,7 +25,8 @@ pub(super) fn grant_events(
     let id = &approval.id;
     let request = &approval.request;
 
-    // The time for which the grant can be used depends on what was requested.
+    // A statement's session normally waits, and uses the grant at once. If it cannot wait, or if
+    // the request is for a script, the user must come back to run it, which needs more time.
     let usable_for = match &request.subject {
         RequestSubject::Statement { cannot_wait: false } => GRANT_LIFETIME,
         RequestSubject::Statement { cannot_wait: true } | RequestSubject::Script(_) => {
@@ -37,12 +39,14 @@ pub(super) fn grant_events(
         RequestSubject::Config(_) => APPROVAL_TIMEOUT_MAX,
     };
 
-    // A new version of a template replaces the earlier ones.
+    // If the request is for a template (a pre-approved statement), it replaces the earlier
+    // versions.
     let mut events = templates::end_replaced_versions(state, approval);
     events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(usable_for) });
 
-    // Temporary access starts with its grant, provided that the basis of the request still holds.
-    // Emergency access has already started, and this grant only completes its review.
+    // Temporary access starts with its grant, provided that the policy and the requester's groups
+    // have not changed. Emergency access has already started, and this grant only completes its
+    // review.
     if request.access().is_some() && !approval.awaits_review() {
         access::check_policy_and_groups_unchanged(state, request)?;
         observe::check_requester_still_admin(state, request)?;

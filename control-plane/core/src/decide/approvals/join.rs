@@ -72,8 +72,11 @@ pub(super) fn count_sessions_covered_by_vote(
     }
 }
 
-/// Moves all waiting sessions after the first `seen` into the new request `follow_up`, which has no
-/// votes and the same expiry time.
+/// Returns the events that move the sessions which a voter has not seen to a new request.
+///
+/// Several database sessions can wait in one approval request, and more can join while the voter
+/// reads it. The vote covers only the first `seen`. The others move to the request `follow_up`,
+/// which has no votes and the same expiry time.
 pub(super) fn move_uncovered_sessions(
     state: &ControlState,
     approval: &Approval,

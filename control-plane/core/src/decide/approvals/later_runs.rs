@@ -40,8 +40,12 @@ pub(super) fn claim_approved_retry(
     Some(claim_event(approval, edge, request))
 }
 
-/// Gives `request` its own grant under the template or script `id`. A refusal says why that
-/// approval does not cover it.
+/// Handles a claim, in which an `edge` (proxy) says that `request` needs no new vote because the
+/// earlier approval `id` covers it. That approval must be for a template (a statement with
+/// parameters) or a script.
+///
+/// Returns the event that gives the session a single-use grant. A refusal says why the approval
+/// does not cover the request.
 pub(super) fn claim_grant(
     state: &ControlState,
     at: Timestamp,
@@ -52,7 +56,7 @@ pub(super) fn claim_grant(
     let refuse = |reason| Err(Refusal::NotCovered(id.to_string(), reason));
     let Some(approval) = state.approvals.get(id) else { return refuse("the approval has ended") };
 
-    // An edge may send the same claim again, which changes nothing.
+    // An edge may retry, so a claim with the same key and the same digest succeeds without events.
     if let Some((_, waiter)) = state.find_waiter(edge, &request.idempotency_key, None) {
         if waiter.session.is_claim && waiter.session.binding_digest == request.binding_digest {
             return Ok(Vec::new());
@@ -83,7 +87,8 @@ pub(super) fn claim_grant(
         return refuse(reason);
     }
 
-    // The earlier approval must also satisfy the rules that hold the statement now.
+    // The rules that require an approval for this statement may ask for more than the earlier
+    // approval had to meet.
     if let Some(reason) = find_unmet_term(state, at, approval, request) {
         return refuse(reason);
     }

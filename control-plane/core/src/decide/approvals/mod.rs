@@ -151,8 +151,8 @@ fn require_environment_edge<'s, 'a>(
     })
 }
 
-/// Decides an edge's request for the approval of SQL. The request gets the id `id`, unless an
-/// existing approval already serves it.
+/// Handles the request of an edge (proxy) for the approval of SQL that policy holds back, and
+/// returns the events to log. The request gets the ID `id`, unless an existing approval serves it.
 fn request_approval(
     state: &ControlState,
     actor: &ActorName,
@@ -162,6 +162,8 @@ fn request_approval(
 ) -> Result<Vec<Event>, Refusal> {
     let (edge, _) = require_environment_edge(state, actor, request)?;
     let request = accept_request(request.clone())?;
+
+    // An edge may retry, so a request that it has already sent succeeds without events.
     if is_resent_request(state, edge, &request)? {
         return Ok(Vec::new());
     }
@@ -170,6 +172,7 @@ fn request_approval(
     let requester = state.resolve_requester(&request, at)?;
     confirmation::check_has_human_confirmer(&request, &requester)?;
 
+    // The statement may be approved already, or its session may join a pending request.
     if let Some(events) = reuse_existing_approval(state, at, edge, &request) {
         return Ok(events);
     }
@@ -183,7 +186,8 @@ fn request_approval(
     let mut involved: BTreeSet<PrincipalId> = request.on_behalf_of.iter().cloned().collect();
     involved.extend(requester.chain_ids().cloned());
 
-    // No session waits for a script or a template, so those get the longest timeout.
+    // A statement's session waits for the decision, so its rule sets the timeout. No session waits
+    // for a script or a template, so those get the longest one.
     let timeout = match request.subject {
         RequestSubject::Statement { .. } => request.expires.min(APPROVAL_TIMEOUT_MAX),
         _ => APPROVAL_TIMEOUT_MAX,
@@ -267,7 +271,8 @@ struct GrantUsage<'a> {
     binding_digest: &'a BindingDigest,
 }
 
-/// Consumes the grant of one waiting session, so that the calling edge can run its statement.
+/// Consumes the grant of one waiting database session, so that the calling edge (proxy) can run its
+/// statement. Each session that waits in an approved request has its own single-use grant.
 fn use_grant(
     state: &ControlState,
     actor: &ActorName,
@@ -277,8 +282,7 @@ fn use_grant(
     let approval = find_approval(state, usage.id)?;
     let waiter = require_waiter_of_calling_edge(state, actor, approval, usage.key)?;
 
-    // C4: a session's grant is used at most once, before it expires, and only for exactly what was
-    // approved.
+    // The grant must be unused and unexpired, and must be for exactly what was approved (C4).
     if waiter.status != ApprovalStatus::Granted {
         return Err(wrong_status_refusal(approval, waiter.status));
     }
@@ -286,10 +290,15 @@ fn use_grant(
     if approval.expires_at <= at && approval.script_run.is_none() {
         return Err(wrong_status_refusal(approval, ApprovalStatus::Expired));
     }
+
+    // The digest covers the statement, its session and the inputs of the policy decision.
     if waiter.session.binding_digest != *usage.binding_digest {
         let why = "the statement, its session or the basis of the decision has changed";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
+
+    // The session that proposed a template or a script has no right to run it. Each run must make
+    // its own claim on the approval, which checks that the run is covered.
     let is_for_statement = matches!(approval.request.subject, RequestSubject::Statement { .. });
     if !is_for_statement && !waiter.session.is_claim {
         let why = "a template or a script runs only under a claim";
@@ -363,7 +372,8 @@ fn withdraw_waiting_session(
     Ok(vec![Event::ApprovalCancelled { id, reason }])
 }
 
-/// Revokes the request `id`, and ends the access or the deployment that it has granted.
+/// Revokes the approval request `id`, and returns the events to log. They also end any temporary
+/// access or deployment (run of a migration tool) that the request has started.
 fn revoke(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -385,7 +395,7 @@ fn revoke(
     let reason = format!("revoked by {actor}: {reason}");
     let deployment_end_events = deployments::end_events(approval, &reason);
     let mut events = Vec::new();
-    // Ending emergency access does not replace its review.
+    // Emergency access must still be reviewed after it ends, so its request stays pending.
     if !approval.awaits_review() {
         events.push(Event::ApprovalRevoked { id: id.clone(), reason });
     }

@@ -17,8 +17,10 @@ use crate::state::callers::require_human_admin;
 use crate::types::approvals::request::ApprovalRequest;
 use crate::types::refusal::Refusal;
 
-/// Decides an administrator's request to put `service` in observe mode for `duration`. It waits for
-/// another administrator while the two-administrator rule is on (C7).
+/// Handles an administrator's request to put `service` in observe mode for `duration`, and returns
+/// the events to log. In that mode, the service's statements run without waiting for approval.
+///
+/// While the two-administrator rule is on, the request waits for another administrator (C7).
 pub(super) fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -34,7 +36,8 @@ pub(super) fn decide_request(
     }
     check_no_open_request(state, at, service)?;
 
-    // Observe mode is a temporary membership of the service in a built-in group.
+    // Observe mode is a temporary membership in a built-in group, so this builds a request for
+    // access in the service's name, on behalf of the administrator.
     let permitted = PermittedAccess {
         access: RequestedAccess { group: parse_name(OBSERVE_GROUP)?, duration, emergency: false },
         reason: reason.to_owned(),
@@ -46,12 +49,14 @@ pub(super) fn decide_request(
     request.on_behalf_of.push(administrator.clone());
     let request = accept_request(request)?;
 
+    // Requests normally come from an edge (proxy). This one does not, so it uses a placeholder
+    // name.
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     let requester = state.resolve_actor_chain(service)?;
     check_pending_limits(state, &edge, &request.environment, &requester)?;
 
     // Without the two-administrator rule, the request is granted and takes effect at once.
-    let started =
+    let start_event =
         if state.needs_two_administrators() { None } else { grant_event(id, &request, at) };
     let excluded_voters = vec![administrator.clone()];
     let expires_at = at.plus(request.expires);
@@ -59,9 +64,9 @@ pub(super) fn decide_request(
         Event::ApprovalRequested { id: id.clone(), edge, request, excluded_voters, expires_at };
 
     let mut events = vec![requested];
-    if let Some(started) = started {
+    if let Some(start_event) = start_event {
         events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) });
-        events.push(started);
+        events.push(start_event);
     }
     Ok(events)
 }

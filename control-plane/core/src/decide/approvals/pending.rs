@@ -17,15 +17,16 @@ pub const PENDING_PER_USER_MAX: usize = 100;
 /// The maximum number of pending requests per edge, so that one edge cannot starve the others.
 pub const PENDING_PER_EDGE_MAX: usize = 900;
 
-/// Checks the limits on pending requests, so that no user or edge can fill the queue for everyone
-/// else.
+/// Checks that a new approval request stays within the limits on pending requests per person, per
+/// edge (proxy) and in total. Otherwise one user or edge could fill the queue for everyone else.
 pub(super) fn check_pending_limits(
     state: &ControlState,
     edge: &EdgeId,
     environment: &EnvironmentName,
     requester: &Actor,
 ) -> Result<(), Refusal> {
-    // An agent's requests count for the person at the end of its chain.
+    // An AI agent acts for a person, who is the last in its chain. Its requests count for that
+    // person.
     let person = requester.chain_ids().last().unwrap_or(&requester.principal.id);
 
     let mut total_count: usize = 0;
@@ -40,7 +41,8 @@ pub(super) fn check_pending_limits(
         // The excluded voters include everyone for whom the requester acts.
         let involves_person =
             approval.request.principal == *person || approval.excluded_voters.contains(person);
-        // Count per environment: a compromised edge could file requests in any user's name.
+        // A compromised edge could file requests in any user's name. Counting per environment keeps
+        // it from blocking that user in other environments.
         if involves_person && approval.request.environment == *environment {
             person_count += 1;
         }

@@ -14,8 +14,11 @@ use crate::types::approvals::Approval;
 use crate::types::approvals::request::{ApprovalRequest, ApprovalStatus, RequestSubject};
 use crate::types::refusal::Refusal;
 
-/// Returns the reason why a script's approval does not cover `request`, or `None` if it does. The
-/// request is either for the start of the script, or for a statement of its run.
+/// Returns the reason why the `approval` of a SQL script does not cover `request`, or `None` if it
+/// does.
+///
+/// An `edge` (proxy) asks in two situations: to start the script, and for each statement of the
+/// running script that policy would otherwise hold for its own approval.
 pub(super) fn find_claim_obstacle(
     approval: &Approval,
     at: Timestamp,
@@ -27,7 +30,8 @@ pub(super) fn find_claim_obstacle(
         return Some("only its requester can run the script");
     }
 
-    // A held statement is covered only in the session that is running the script.
+    // A statement is covered only in the session that is running the script. The approval has the
+    // status `Used` from the script's start, unless it has been revoked or has ended.
     if request.subject == RequestSubject::HELD_STATEMENT {
         let is_from_runner = approval.script_runner().is_some_and(|runner| {
             runner.session.edge == *edge && runner.session.session == request.session
@@ -38,7 +42,7 @@ pub(super) fn find_claim_obstacle(
         return Some("the script's approval has ended");
     }
 
-    // The script starts only once, and only exactly as it was approved.
+    // Otherwise the request is to start the script. It starts only once, and exactly as approved.
     if approval.script_run.is_some() {
         Some("the script has already been started")
     } else if !is_usable(approval, at) {

@@ -9,13 +9,15 @@ use crate::state::ControlState;
 use crate::types::actor::ActorName;
 use crate::types::refusal::Refusal;
 
-/// Decides a vote that was cast with a button in Slack.
+/// Handles a vote on the approval request `id` that was cast with a button in Slack, and returns
+/// the events to log.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     SlackVote { account, id, approve, reason, follow_up }: &SlackVote,
 ) -> Result<Vec<Event>, Refusal> {
-    // The Slack account must still be linked to the user who was chosen as the actor.
+    // The caller derived `actor` from the Slack account's link to a user. That link may have
+    // changed since, so it is checked again.
     let voter = state.slack_voter(account, at)?;
     if *actor != ActorName::Principal(voter.clone()) {
         return Err(Refusal::Conflict(
@@ -35,7 +37,8 @@ pub(super) fn decide(
         )));
     }
 
-    // A message can change just before the click, so its button covers only one session.
+    // Several database sessions can wait in one request, and a vote covers only those that the
+    // voter saw. A Slack message can change just before the click, so this vote covers only one.
     let vote = ApprovingVote {
         id,
         reason,

@@ -26,8 +26,10 @@ pub(super) struct ApprovingVote<'a> {
     pub(super) slack: Option<&'a SlackAccount>,
 }
 
-/// Records an approving vote. If it completes a step, the request passes to the next step's
-/// approvers or, after the last step, is granted.
+/// Returns the events that record an approving vote on a request.
+///
+/// A request is approved in one or more steps, each of which needs votes from its own approvers. If
+/// this vote completes a step, the request passes to the next one or, after the last, is granted.
 pub(super) fn decide_approve_vote(
     state: &ControlState,
     actor: &ActorName,
@@ -38,18 +40,20 @@ pub(super) fn decide_approve_vote(
         require_pending_and_voter(state, actor, at, ballot.id, ballot.reason)?;
     step_up::check_fresh_login(approval, approver, ballot.authenticated_at, at)?;
 
-    // C4: a vote covers only the sessions that the voter saw. The others move to a follow-up
-    // request.
-    let seen = join::count_sessions_covered_by_vote(approval, ballot.sessions)?;
-    let mut events = join::move_uncovered_sessions(state, approval, seen, ballot.follow_up)?;
+    // More database sessions can join a request while the voter reads it. The vote covers only
+    // those that the voter saw, and the others move to a follow-up request (C4).
+    let seen_sessions = join::count_sessions_covered_by_vote(approval, ballot.sessions)?;
+    let mut events =
+        join::move_uncovered_sessions(state, approval, seen_sessions, ballot.follow_up)?;
 
-    let covered = seen.min(approval.waiters.count_with_status(ApprovalStatus::Pending));
+    let covered_sessions =
+        seen_sessions.min(approval.waiters.count_with_status(ApprovalStatus::Pending));
     let vote = Vote {
         approver: approver.clone(),
         approve: true,
         reason: ballot.reason.to_owned(),
         at,
-        sessions: u32::try_from(covered).ok(),
+        sessions: u32::try_from(covered_sessions).ok(),
         generation: token_generation(state, approver),
         slack: ballot.slack.cloned(),
     };

@@ -27,8 +27,9 @@ const TYPO_SIMILARITY_MIN: f64 = 0.85;
 /// The maximum edit distance at which a tag is treated as a typo of another.
 const TAG_TYPO_DISTANCE_MAX: usize = 2;
 
-/// Decides an edge's report of the classifications that it has detected in the database `name`.
-/// `environment` is the edge's environment. The report replaces the previous one.
+/// Handles the report of an edge (proxy) on which columns of the database `name` it found to be
+/// sensitive, and returns the events to log. The report replaces the previous one. `environment` is
+/// the edge's environment.
 pub(super) fn decide_detection_report(
     state: &ControlState,
     environment: Option<&EnvironmentName>,
@@ -39,6 +40,8 @@ pub(super) fn decide_detection_report(
     let database =
         environment.and_then(|environment| state.database_in_environment(environment, name));
     let Some((key, _)) = database else {
+        // This lookup fails if the database does not exist at all. Otherwise the refusal names its
+        // environment.
         let (_, elsewhere) = state.find_database(name)?;
         let required = format!("environment {}", elsewhere.environment);
         return Err(Refusal::Forbidden { actor: "this edge".to_owned(), required });
@@ -65,8 +68,8 @@ pub(super) fn decide_detection_report(
     reported.sort_by(|left, right| left.column.cmp(&right.column));
     reported.dedup_by(|left, right| left.column == right.column);
 
-    // Edges report repeatedly, from different samples. An equivalent report must not start a new
-    // epoch.
+    // Edges report repeatedly, from different samples of the data. Each logged report makes a new
+    // configuration version for all edges, so an equivalent one is not logged.
     if let Some(stored) = state.classifications.get(&key)
         && is_equivalent_report(stored, &reported)
     {
@@ -82,8 +85,10 @@ fn is_equivalent_report(stored: &ClassifiedColumns, reported: &[ColumnClassifica
     stored.detected.len() == reported.len() && pairs.all(|(old, new)| old.is_equivalent_to(new))
 }
 
-/// Returns events that adopt each sensitive tag in `reported`, a node's classifications, where the
-/// state has a different tag or none. Used after a restore.
+/// Returns the events that bring back the column tags that a restore from a backup has lost.
+///
+/// `reported` has the newer classifications that a node still holds. Each of its tags is adopted
+/// where `state` has another tag or none. No column is marked as harmless this way.
 pub(crate) fn adopt_sensitive_tags(
     state: &ControlState,
     database: &DatabaseKey,
@@ -91,12 +96,15 @@ pub(crate) fn adopt_sensitive_tags(
 ) -> Vec<Event> {
     let stored = state.classifications.get(database).cloned().unwrap_or_default();
     let effective = stored.effective_classifications();
+
+    // `effective` is sorted by column.
     let current_tag = |column: &ColumnRef| {
         let index = effective.binary_search_by(|entry| entry.column.cmp(column)).ok()?;
         effective.get(index)?.tag.as_ref()
     };
 
-    // An override is adopted with an event of its own. Detected tags are adopted together.
+    // A tag that was set by hand (an override) gets its own event. Detected tags are adopted
+    // together.
     let mut events = Vec::new();
     let mut detected = Vec::new();
     for entry in reported {

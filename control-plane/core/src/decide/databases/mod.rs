@@ -191,7 +191,8 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
         check_restricted_or_writer_role(database, kind)?;
     }
 
-    // An existing database keeps its key and its engine. Identical settings need no event.
+    // The key identifies the database in the state. An existing database keeps its key and its
+    // engine, and identical settings need no event.
     let key = match state.database_in_environment(&database.environment, &database.name) {
         Some((_, existing)) if existing == database => return Ok(Vec::new()),
         Some((_, existing)) if existing.engine != database.engine => {

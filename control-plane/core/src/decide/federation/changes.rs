@@ -48,7 +48,9 @@ pub(super) fn bootstrap_provider(
     Ok(events)
 }
 
-/// Checks that a new trust is valid, and does not conflict with the existing ones.
+/// Checks that a new `trust` is valid, and does not conflict with the existing ones. A trust is a
+/// setting that lets an outside identity act in Writ, such as an identity provider or a mapping
+/// from one of its groups to a Writ group.
 fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
     let federation = &state.credentials.federation;
     match trust {
@@ -57,7 +59,8 @@ fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
             let names = federation.providers.keys().map(ProviderName::as_str);
             confusable_names::check_not_confusable(name.as_str(), names)?;
 
-            // Names and issuers correspond one to one, so a mapping never moves to another issuer.
+            // Group mappings refer to a provider by name. If a name could get another issuer, that
+            // issuer would inherit the mappings, so names and issuers must correspond one to one.
             for (other, existing) in federation.providers.iter() {
                 let has_same_name = other == name;
                 let has_same_issuer = existing.settings.issuer.url == settings.issuer.url;
@@ -71,7 +74,8 @@ fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
             Ok(())
         }
         Trust::Mapping { provider, mapping } => {
-            // The provider must exist, and it must be possible to add the group if it is missing.
+            // These two calls are only checks, and their results are discarded. The provider must
+            // exist, and the group must exist or be possible to add.
             federation.provider(provider)?;
             principals::add_missing_groups(state, &[mapping.group.clone()].into())?;
             check_text("the provider's group", &mapping.provider_group)
@@ -120,7 +124,9 @@ fn check_principal_kind(
     principals::find_principal(state, id).map(drop)
 }
 
-/// Returns the events that put a checked trust into effect.
+/// Returns the events that put a validated `trust` into effect. A trust is a setting that lets an
+/// outside identity act in Writ, such as an identity provider or a mapping from one of its groups
+/// to a Writ group.
 fn add_trust_events(
     trust: &Trust,
     state: &ControlState,
@@ -134,20 +140,21 @@ fn add_trust_events(
             let groups = [mapping.group.clone()].into();
             events.extend(principals::add_missing_groups(state, &groups)?);
 
-            // The members that SCIM has provisioned get the group now, unless they have since
-            // been linked to another provider.
+            // Users whom SCIM has put in the provider's group get the Writ group now. `granted` is
+            // the set of mappings that apply to a user. One who has since been linked to another
+            // provider is skipped.
             let federation = &state.credentials.federation;
             let provider = federation.provider(provider)?;
-            let mut grants = Vec::new();
+            let mut new_mappings_by_user = Vec::new();
             for id in provider.directory.members_for_mapping(mapping) {
                 let Some(account) = federation.accounts.get(id) else { continue };
                 if account.issuer == provider.settings.issuer.url {
                     let mut granted = account.granted.clone();
                     granted.insert(mapping.clone());
-                    grants.push((id, granted));
+                    new_mappings_by_user.push((id, granted));
                 }
             }
-            events.extend(replace_mappings(state, at, grants)?);
+            events.extend(replace_mappings(state, at, new_mappings_by_user)?);
         }
         // The new rule may be narrower than the one that it replaces, so the old tokens must end.
         Trust::Workload { name, .. } => {
@@ -162,7 +169,9 @@ fn add_trust_events(
     Ok(events)
 }
 
-/// Removes a trust, and withdraws the groups and the tokens that depended on it.
+/// Returns the events that remove a trust, and withdraw the groups and the tokens that depended on
+/// it. A trust is a setting that lets an outside identity act in Writ, such as an identity provider
+/// or a mapping from one of its groups to a Writ group.
 pub(super) fn remove_trust(
     state: &ControlState,
     (actor, at): CommandContext<'_>,

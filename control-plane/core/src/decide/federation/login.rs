@@ -25,8 +25,10 @@ const LOGIN_REVOCATION_RETENTION: DurationMs = DurationMs::from_seconds(24 * 60 
 /// The maximum length of a display name from a provider, in characters.
 const DISPLAY_NAME_CHARS_MAX: usize = 200;
 
-/// Creates or updates the user for the verified `claims` from the provider `name`, and gives the
-/// user the mapped groups. `login` is the id of a new login, or `None` for a refresh.
+/// Returns the events for a single sign-on login at the identity provider `name`. They create or
+/// update the Writ user for the token's `claims`, whose signature the caller has verified.
+///
+/// `login` is the ID of a new login, or `None` if an existing login is being refreshed.
 pub(super) fn log_in_user(
     state: &ControlState,
     at: Timestamp,
@@ -38,7 +40,7 @@ pub(super) fn log_in_user(
     let issuer = &provider.settings.issuer.url;
     let subject = provider.subject(claims)?;
 
-    // The provider may have been replaced since the shell verified the claims.
+    // The provider may have been replaced since the caller verified the claims.
     if claims.string_claim("iss") != Some(issuer) {
         return Err(Refusal::Login(format!("the token was not issued by {name}")));
     }
@@ -48,23 +50,27 @@ pub(super) fn log_in_user(
         )));
     }
 
+    // An account at a provider is identified by its issuer and its subject.
     let id = match state.credentials.federation.user_for_account(issuer, subject) {
         Some(id) => id.clone(),
         None => choose_id_for_new_account(state, name, provider, claims)?,
     };
 
+    // A mapping gives the members of a provider's group a Writ group. Find those that apply now.
     let granted = mappings_at_login(state, provider, &id, claims)?;
 
     // An existing user can log in only while enabled. A new user is created at the first login.
     let groups = groups_after_mapping(state, &id, &granted);
     let mut events = if state.principals.contains_key(&id) {
+        // This call is only a check. It fails if the user is disabled.
         state.resolve_actor_chain(&id)?;
         principals::set_groups(state, at, &id, &groups)?
     } else {
         principals::add_principal(state, &new_user(&id, claims, groups))?
     };
 
-    // The account is logged only if it is new, or if its mappings have changed.
+    // A known account may have been attached to this user by an administrator, so the user's name
+    // is compared with the provider's. The account is logged only if it is new or has changed.
     let stored_account = state.credentials.federation.accounts.get(&id);
     let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
     if stored_account.is_some() {

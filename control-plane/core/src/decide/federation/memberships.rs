@@ -50,8 +50,9 @@ pub(super) fn mappings_allowed_by_scim(
     mappings
 }
 
-/// Returns the events that give each user exactly these mappings. Fails if no administrator would
-/// remain.
+/// Returns the events that give each user in `grants` exactly the listed mappings, and update the
+/// user's groups to match. A mapping gives a Writ group to the members of a group at an identity
+/// provider. Fails if no administrator would remain.
 pub(super) fn replace_mappings<'a>(
     state: &ControlState,
     at: Timestamp,
@@ -72,7 +73,9 @@ pub(super) fn replace_mappings<'a>(
             demoted_admins.insert(id);
         }
 
-        // A group is added once, together with its mapping, and not again for each member.
+        // `set_groups` would add a missing group once for each user, because `state` does not
+        // change in this loop. The group is added together with its mapping, so those events are
+        // dropped.
         let changes = principals::set_groups(state, at, id, &groups)?.into_iter();
         events.extend(changes.filter(|event| !matches!(event, Event::GroupAdded { .. })));
         let account = ExternalAccount { granted, ..account.clone() };

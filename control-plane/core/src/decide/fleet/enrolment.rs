@@ -164,10 +164,11 @@ fn check_new_node_name(state: &ControlState, name: &EdgeId) -> Result<(), Refusa
     confusable_names::check_not_confusable(text, known())
 }
 
-/// Checks that `key` may enrol under `name` (C6).
+/// Checks that the node with the public key hash `key` may enrol under `name` with the join
+/// `token`.
 ///
-/// A token for a new node cannot take over an existing name, and with it the right to write that
-/// node's records. A node may re-enrol with its current key, but not with another kind or
+/// A node writes audit records under its name, so a token for a new node must not take over an
+/// existing name (C6). A node may enrol again with its current key, but not with another kind or
 /// environment.
 fn check_name_ownership(
     state: &ControlState,

@@ -25,7 +25,8 @@ use crate::types::refusal::Refusal;
 use crate::types::restore::HeldConfigVersion;
 use crate::types::text::check_length;
 
-/// Decides a command for the fleet of edges and lakes, and checks that the actor may send it.
+/// Handles a command for the fleet, that is, the edges (proxies) and the lakes (audit servers). It
+/// checks that the actor may send the command, and returns the events to log.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -74,7 +75,8 @@ pub(super) fn decide(
         }
         FleetCommand::RemoveNode { name } => check_admin().and_then(|()| remove_node(state, name)),
 
-        // These commands handle a log that was restored from a backup, or records that diverge.
+        // After the event log is restored from a backup, nodes can hold a newer configuration than
+        // the log has. These commands record that, or report records that differ from the lake's.
         FleetCommand::PassEpoch { node_version, node_config } => require_node_caller(state, actor)
             .map(|_| advance_epoch_past(state, at, *node_version, node_config.as_deref())),
         FleetCommand::GoOnFromCopy => {
@@ -109,15 +111,20 @@ fn remove_node(state: &ControlState, name: &EdgeId) -> Result<Vec<Event>, Refusa
     Ok(vec![Event::NodeRemoved { name: name.clone() }])
 }
 
-/// After a restore from a backup, advances the epoch past the one that a node holds. If the node
-/// has sent its configuration, also reapplies the revocations and the policies in it.
+/// Handles a node that holds a newer configuration version (`held`) than the event log knows, which
+/// happens after a restore from a backup. The node would ignore all updates with a lower epoch
+/// (version number), so the returned events advance the log's epoch past the node's.
+///
+/// If the node has sent its configuration, they also reapply the revocations and the policies in
+/// it. There are no events if the report adds nothing or cannot be trusted.
 fn advance_epoch_past(
     state: &ControlState,
     at: Timestamp,
     held: HeldConfigVersion,
     node_config: Option<&EdgeConfig>,
 ) -> Vec<Event> {
-    // Once the loss of events is recorded, an older epoch without its configuration adds nothing.
+    // If the restore is already recorded, a report of an older epoch is useful only for its
+    // configuration.
     let is_loss_recorded = state.log.lost.is_some();
     if is_loss_recorded && node_config.is_none() && held.epoch < state.epoch {
         return Vec::new();
@@ -128,13 +135,15 @@ fn advance_epoch_past(
         return Vec::new();
     }
 
-    // C6: anybody with a copy of the keys could have signed it, so a restore must be declared.
+    // Anybody with a copy of the cluster's keys could have signed the version, so it is accepted
+    // only after an operator has declared a restore (C6).
     if needs_restore_declaration(state, at, held) {
         return Vec::new();
     }
 
-    // Only a report with policies may supersede the reports of other edges. Any other report
-    // leaves the last event unknown, which is written as 0.
+    // A later report of an older epoch counts only if its last event is higher than the one
+    // recorded here. A report without policies must not block one that has them, so it records 0,
+    // which means unknown.
     let has_policies = node_config.is_some_and(|config| config.environment.is_some());
     let last_event = if has_policies { held.event.unwrap_or_default() } else { Default::default() };
 

@@ -32,9 +32,11 @@ fn database_key(
     Some(state.database_in_environment(&known.environment.as_ref()?.name, name)?.0)
 }
 
-/// Returns events that remove from `state` the access which the newer configuration `known` no
-/// longer grants, and adopt its sensitive tags. Principals and databases added since
-/// the backup are not restored.
+/// Returns the events that repeat the revocations which a restore from a backup has lost.
+///
+/// `known` is the newer configuration that a node still holds. Access that it no longer grants is
+/// removed from `state`, and its sensitive column tags are adopted. Principals and databases that
+/// were added since the backup are not restored.
 pub(super) fn revocation_events(
     state: &ControlState,
     at: Timestamp,

@@ -27,12 +27,12 @@ const JOIN_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(60);
 /// The staleness limit of an environment that a workload creates. It is the CLI's default.
 const STALENESS_MAX: DurationMs = DurationMs::from_seconds(60 * 60);
 
-/// Issues the join token with this hash. For an edge or a lake, it also replaces a node of the same
-/// name, so that a pod without its disk can return. `members` are the control plane's current
-/// nodes.
+/// Returns the events that let a Kubernetes pod join the cluster. The pod has proved its identity
+/// with a JWT, described by `workload`, and gets the single-use join token whose hash is `hash`.
+/// `members` are the control plane's current nodes.
 ///
-/// C6: a JWT enrolls one node, and a name is at most one member. A stolen copy of the JWT is
-/// therefore useless once its pod has enrolled.
+/// A JWT enrolls only one node, and a name is at most one member, so a stolen copy of the JWT is
+/// useless once its pod has enrolled (C6).
 pub(super) fn issue_workload_join_token(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -49,6 +49,8 @@ pub(super) fn issue_workload_join_token(
     let VerifiedWorkload { role, name, issuer, subject, issued_at } = workload.clone();
     let expires_at = at.plus(JOIN_TOKEN_LIFETIME);
     let join_token_event = |kind, environment| {
+        // The token replaces any node of the same name, so that a pod that lost its disk can
+        // return.
         let replaces = Some(name.clone());
         Event::JoinTokenIssued { hash, kind, environment, expires_at, replaces }
     };

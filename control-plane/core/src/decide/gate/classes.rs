@@ -80,23 +80,27 @@ macro_rules! records_and_maintenance {
     };
 }
 
-/// Returns true if `event` needs a second administrator. `state` is the state before the whole
+/// Returns true if a command that produces `event` must be approved by a second administrator,
+/// because it could widen access or weaken monitoring. `state` is the state before the whole
 /// command.
 ///
-/// C9: the match has no wildcard, so a new kind of event does not compile until it is listed.
+/// A guarded group is one whose membership needs that approval. The match has no wildcard, so a new
+/// kind of event does not compile until it is listed (C9).
 #[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
     match event {
-        // These events only reduce access, or record logins and the reports of nodes.
+        // Each macro expands to a pattern for a family of events. These only reduce access, or
+        // record logins and the reports of nodes.
         reductions!() | logins!() | node_reports!() => false,
         // A user links only their own account, and only to a Slack app that was approved.
         slack_events!() => false,
-        // Requests and break-glass have their own approvers.
+        // Approval requests and emergency access have their own approvers.
         approval_events!() | deployment_events!() | Event::AccessGranted { .. } => false,
         records_and_maintenance!() => false,
 
-        // One administrator may add only a principal without guarded groups or a credential. An
-        // agent has its sponsor's credential, and a client CA may already have issued one.
+        // One administrator may add only a principal that is in no guarded group and cannot log in
+        // yet. An agent can use the login of the person it acts for, and where client certificates
+        // are accepted, one may already exist for the new name.
         Event::PrincipalAdded { principal } => {
             let is_agent = principal.id.kind() == PrincipalKind::Agent;
             is_agent
@@ -107,7 +111,8 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         Event::PrincipalGroupsSet { id, groups } => {
             !state.are_all_groups_unguarded(groups.symmetric_difference(&state.groups_of(id)))
         }
-        // Revoking all of a user's tokens disables and enables the user in one command.
+        // Revoking all of a user's tokens disables and enables the user in one command. That needs
+        // no approval, so only a user who was disabled before the command counts.
         Event::PrincipalEnabled { id } => state.principals.get(id).is_none_or(|old| old.disabled),
         Event::ExternalAccountSet { id, account } => {
             !changes_only_unguarded_groups(state, id, account)
@@ -118,7 +123,7 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
             let old = state.environments.get(&environment.name);
             old.is_none_or(|old| !is_at_least_as_strict(old, environment))
         }
-        // The database would lack its manual tags when it is added again.
+        // A database that is removed and added again has lost the tags that were set by hand.
         Event::DatabaseRemoved { name } => count_protective_tags(state, name) > 0,
         Event::ClassificationOverridden { database, classification } => {
             override_may_widen_access(state, database, classification)

@@ -126,8 +126,11 @@ fn flatten_settings(path: &str, value: &Value) -> BTreeMap<String, String> {
     [(path.trim_start_matches("sealed_").to_owned(), text)].into()
 }
 
-/// Describes `event` for the approver of a change. Returns `None` if it only accompanies another
-/// event.
+/// Describes what `event` changes, for the second administrator who must approve a configuration
+/// change. Returns `None` if the event only accompanies another one.
+///
+/// The approval is bound to the state that the effect depends on. `from_description` takes that
+/// state as its second argument, and `from_object_change` takes the object's old and new values.
 pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -> Option<Effect> {
     let channel_effect = |name, new| {
         let old = state.channel(name).ok().map(|entry| &entry.channel);
@@ -345,8 +348,11 @@ fn effect_of_resuming_edge(state: &ControlState, name: &writ_model::EdgeId) -> E
     }
 }
 
-/// Returns the effect of giving `column` the manual tag in `new`, or of removing its manual tag if
-/// `new` is `None`.
+/// Describes a change to a column's manual tag for the administrator who must approve it.
+///
+/// A tag names the kind of sensitive data in a column. A scan detects tags, and a manual tag
+/// overrides the detected one. `new` is the manual tag to set, or `None` to remove it. The result
+/// holds a phrase for the action, and the tag before and after the change.
 fn classification_effect(
     state: &ControlState,
     database: &DatabaseKey,
@@ -359,7 +365,7 @@ fn classification_effect(
         stored.and_then(|stored| stored.detected.iter().find(|entry| entry.column == *column));
     let detected_tag = detected.map(|entry| tag_name(entry.tag.as_ref()));
 
-    let describe = |tag: Option<&str>, source: &str, reason: Option<&str>| {
+    let tag_json = |tag: Option<&str>, source: &str, reason: Option<&str>| {
         json!({
             "tag": tag,
             "source": source,
@@ -369,14 +375,14 @@ fn classification_effect(
     };
 
     let old = match find_column_override(state, database, column) {
-        Some(manual_tag) => describe(Some(tag_name(manual_tag)), "manual", None),
-        None => describe(detected_tag, "scan", None),
+        Some(manual_tag) => tag_json(Some(tag_name(manual_tag)), "manual", None),
+        None => tag_json(detected_tag, "scan", None),
     };
 
     let object = format!("{} in {database}", quote_if_needed(&column.to_string()));
     let Some(manual) = new else {
         let action = format!("remove the manual tag of {object}");
-        return Effect { action, object, old, new: describe(detected_tag, "scan", None) };
+        return Effect { action, object, old, new: tag_json(detected_tag, "scan", None) };
     };
 
     // An override without a tag marks the column as harmless.
@@ -385,7 +391,7 @@ fn classification_effect(
         None => format!("unmask {object}"),
     };
     let reason = if manual.reason.is_empty() { None } else { Some(manual.reason.as_str()) };
-    let new = describe(Some(tag_name(manual.tag.as_ref())), "manual", reason);
+    let new = tag_json(Some(tag_name(manual.tag.as_ref())), "manual", reason);
     Effect { action, object, old, new }
 }
 
@@ -427,10 +433,15 @@ fn effect_of_setting_environment(state: &ControlState, new: &Environment) -> Eff
     effect
 }
 
-/// Returns the effect of adding `trust`, which may replace an existing one with the same name.
+/// Describes the addition of `trust` for the administrator who must approve it. A trust is a
+/// setting for logins through an identity provider, and may replace one of the same name.
+///
+/// The result holds a phrase for the action, and the old and new values. The approval is valid only
+/// for exactly these values.
 fn effect_of_adding_trust(state: &ControlState, trust: &Trust) -> Effect {
     let federation = &state.credentials.federation;
-    // An approval is bound to the issuer, so that it does not apply if the provider is replaced.
+    // A provider can be replaced by another of the same name. The values therefore include its
+    // issuer URL, so that an earlier approval does not apply to the replacement.
     let issuer_of =
         |name| federation.providers.get(name).map(|provider| &provider.settings.issuer.url);
 

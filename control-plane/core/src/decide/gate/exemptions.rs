@@ -22,8 +22,11 @@ use crate::command::reviews::ReviewCommand;
 use crate::event::Event;
 use crate::state::ControlState;
 
-/// Returns true if `command`, sent by a node or the system, may cause `event`, which would
-/// otherwise need a second administrator.
+/// Returns true if `command`, sent by a node or the system, may cause `event` without approval.
+///
+/// `event` is guarded, which means that it normally needs a second administrator's approval. Nobody
+/// can approve for a node or the system, so the caller refuses the command on false. Every command
+/// is listed, so that a new one does not compile until it is classified.
 pub(super) fn is_exempt(state: &ControlState, command: &Command, event: &Event) -> bool {
     match command {
         Command::Approvals(command) => is_approval_command_exempt(command, event),
@@ -78,12 +81,16 @@ pub(super) fn is_exempt(state: &ControlState, command: &Command, event: &Event) 
     }
 }
 
-/// Returns true if the approval `command`, sent by a node or the system, may cause the guarded
-/// `event` without a second administrator.
+/// Returns true if `command`, sent by a node or the system, may cause `event` without approval.
+///
+/// `event` is guarded, which means that it normally needs a second administrator's approval. The
+/// caller refuses the command on false.
 fn is_approval_command_exempt(command: &ApprovalCommand, event: &Event) -> bool {
     match command {
-        // An edge masks the copies that a deployment made. It tags only columns that have no tag,
-        // which its classifier may do as well.
+        // A deployment (a schema migration) may copy sensitive columns, and the edge proxy reports
+        // the copies so that they are tagged and masked. It tags only columns that have no tag,
+        // which its classifier may do as well. Removing a tag, or setting one that describes trust
+        // in a column's text, is not exempt.
         ApprovalCommand::Deployment { command: DeploymentCommand::Report(_), .. } => {
             let Event::ClassificationOverridden { classification, .. } = event else {
                 return false;
@@ -176,18 +183,22 @@ fn may_scim_cause(state: &ControlState, event: &Event) -> bool {
     matches!(event, Event::PrincipalEnabled { .. } | Event::ExternalAccountSet { .. })
 }
 
-/// Returns true if `command`, sent by a node or the system, may cause the guarded `event` without
-/// the approval of a second administrator.
+/// Returns true if `command`, sent by a node or the system, may cause `event` without approval.
+///
+/// `event` is guarded, which means that it normally needs a second administrator's approval. The
+/// caller refuses the command on false.
 fn is_fleet_command_exempt(command: &FleetCommand, event: &Event) -> bool {
     match command {
-        // This needs a rule in the configuration file of a control plane machine.
+        // A workload is admitted only if the configuration file of a control plane machine has a
+        // rule for it, so an operator has already authorized these events.
         FleetCommand::AdmitWorkload { .. } => matches!(
             event,
             Event::JoinTokenIssued { .. }
                 | Event::ControlNodeInvited { .. }
                 | Event::EnvironmentSet { .. }
         ),
-        // After a declared restore, a node reports changes that were approved and then lost.
+        // After the log is restored from a backup, a node reports the changes that the log has
+        // lost. They were approved once, so they need no second approval.
         FleetCommand::PassEpoch { .. } => matches!(
             event,
             Event::PoliciesApplied { .. }

@@ -27,8 +27,8 @@ pub(super) fn consume_grant(
     Ok(prepend_grant_use_events(state, at, id, &needed, events))
 }
 
-/// Returns `events`, preceded by the events that record the use of approval `id` for the change
-/// `needed`.
+/// Returns the `events` of an approved configuration change, preceded by an event that marks
+/// approval `id` as used. `needed` describes the change that needed this approval.
 pub(crate) fn prepend_grant_use_events(
     state: &ControlState,
     at: Timestamp,
@@ -42,8 +42,8 @@ pub(crate) fn prepend_grant_use_events(
         key: id.to_string(),
     }];
 
-    // Other requests to change the policy are cancelled. Otherwise they would show a wrong diff,
-    // and could be used after a rollback.
+    // Other open requests to change the policy were made against the policy that is now replaced.
+    // They would show a wrong diff, and could be used after a rollback, so they are cancelled.
     if needed.change.policies.is_some() {
         for other in state.open_config_change_requests(at) {
             let changes_policy =

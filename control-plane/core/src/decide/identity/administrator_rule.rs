@@ -52,8 +52,11 @@ pub(crate) fn set_rule(
     Ok([Event::TwoAdministratorRuleSet { enabled, cause }].into_iter().chain(reset).collect())
 }
 
-/// Returns the event that turns the two-administrator rule on, if `events` bring a second
-/// administrator.
+/// Returns the event that turns on the two-administrator rule, if the `events` of `submission` give
+/// the cluster its second administrator. Returns `None` otherwise.
+///
+/// The rule makes sensitive changes need another administrator's approval. Only a person in the
+/// administrators' group who has logged in counts as an administrator here.
 pub(crate) fn auto_enable_event(
     state: &ControlState,
     submission: &Submission,
@@ -90,13 +93,13 @@ pub(crate) fn auto_enable_event(
 
     // Apply the events to a copy of the state. An error can be ignored here, because the command
     // itself then fails too.
-    let mut after = state.clone();
+    let mut state_after = state.clone();
     let envelopes = chain_events(state, submission, events.to_vec()).ok()?;
     for envelope in &envelopes {
-        after.apply(envelope).ok()?;
+        state_after.apply(envelope).ok()?;
     }
 
-    let has_second_admin = candidates.iter().any(|id| is_one_of_two_admins(&after, id));
+    let has_second_admin = candidates.iter().any(|id| is_one_of_two_admins(&state_after, id));
     if !has_second_admin {
         return None;
     }

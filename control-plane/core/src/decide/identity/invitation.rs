@@ -63,7 +63,8 @@ pub(super) fn invite(
     Ok(vec![Event::InvitationIssued { hash, principal: id.clone(), expires_at }])
 }
 
-/// Redeems an invitation and registers `key` as a login key. `actor` must be the invited user.
+/// Redeems the invitation whose secret has `hash`, and registers `key` as the key with which the
+/// invited user logs in. `actor` must be that user.
 pub(super) fn redeem(
     state: &ControlState,
     actor: &ActorName,
@@ -99,13 +100,16 @@ pub(super) fn redeem(
     let user = &invitation.principal;
     state.resolve_actor_chain(user)?;
 
-    // An administrator may have issued the invitation alone, before the two-administrator rule was
-    // turned on. They must not keep a way to act as somebody else, so such an invitation is valid
-    // only for a user who has never logged in and is in no guarded group.
+    // The issuer has seen the invitation's secret, and could redeem it to act as the user. An
+    // invitation counts as confirmed if that is no concern: a second administrator approved it, the
+    // system or the user issued it, or the two-administrator rule is off.
     let confirmed = invitation.approved
         || invitation.issued_by == ActorName::System
         || invitation.issued_by == *actor
         || !state.needs_two_administrators();
+
+    // An unconfirmed invitation may date from before the rule was turned on. It stays valid only
+    // for a user who has never logged in and is in no group that the rule guards.
     let needs_confirmation =
         state.has_ever_logged_in(user) || !state.are_all_groups_unguarded(&state.groups_of(user));
     if needs_confirmation && !confirmed {
@@ -135,8 +139,8 @@ fn has_small_order(key: &[u8]) -> bool {
     Y_COORDINATES.contains(&hex::encode(y).as_str())
 }
 
-/// Issues a token for a service or agent that the caller is responsible for. Users get their own
-/// tokens by logging in.
+/// Decides whether `actor` may issue the token `issued` for a service or an agent, and returns the
+/// event that records it. Users get their own tokens by logging in.
 pub(super) fn issue_service_or_agent_token(
     state: &ControlState,
     actor: &ActorName,
@@ -158,8 +162,9 @@ pub(super) fn issue_service_or_agent_token(
             require_human_admin(state, actor)?;
         }
         PrincipalKind::Agent => {
-            // An agent acts in the name of the principal at the end of its chain, however long the
-            // chain is.
+            // An agent may act for another principal, which may in turn act for another. `chain`
+            // lists them. The token acts in the name of the last one, so if that is a user, only
+            // that user may issue it.
             let chain_end = chain.last().map(|principal| &principal.id);
             let responsible_user = chain_end.filter(|end| end.kind() == PrincipalKind::User);
             match responsible_user {

@@ -25,8 +25,9 @@ use crate::{GROUP_ADMINS, GROUP_DBA};
 /// The groups whose members make decisions for others.
 const PRIVILEGED_GROUPS: [&str; 2] = [GROUP_ADMINS, GROUP_DBA];
 
-/// Returns the events of a command about principals and their credentials. Each arm, or the
-/// function that it calls, checks the caller's rights.
+/// Checks a command about principals (users, services and agents) and their credentials, and
+/// returns the events to append to the log. Each arm, or the function that it calls, checks the
+/// caller's rights.
 pub(super) fn decide(
     state: &ControlState,
     by: CommandContext<'_>,
@@ -40,6 +41,8 @@ pub(super) fn decide(
             check_may_give_groups(state, actor, &principal.groups)?;
             principals::add_principal(state, principal)
         }
+        // An identity provider can also enable users, through SCIM. The override events record that
+        // an administrator has decided, so that SCIM no longer enables the user.
         IdentityCommand::DisablePrincipal { id } => {
             require_admin()?;
             let mut events = principals::disable(state, id)?;
@@ -55,6 +58,7 @@ pub(super) fn decide(
         IdentityCommand::SetGroups { id, groups } => {
             check_may_give_groups(state, actor, groups)?;
             let mut events = principals::set_groups(state, at, id, groups)?;
+            // If SCIM also asserts a new membership, record that, so that SCIM can end it later.
             events.extend(provisioning::scim_assignment_event(state, id, groups));
             Ok(events)
         }

@@ -59,7 +59,8 @@ pub(crate) fn add_missing_groups(
     Ok(unknown.map(|name| Event::GroupAdded { name: name.clone() }).collect())
 }
 
-/// Decides the addition of principal `new`, and of those of its groups that do not exist yet.
+/// Checks that the principal `new` (a user, service or agent) can be added. Returns the events that
+/// add it, and those of its groups that do not exist yet.
 pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec<Event>, Refusal> {
     check_length("the display name", &new.display_name)?;
     if !new.temporary.is_empty() {
@@ -92,7 +93,8 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
         )));
     }
 
-    // Only an agent can have a sponsor, and the sponsor must exist.
+    // A sponsor is the principal on whose behalf an agent acts. Only an agent can have one, and the
+    // sponsor must exist.
     if let Some(sponsor) = &new.on_behalf_of {
         if new.id.kind() != PrincipalKind::Agent {
             return Err(Refusal::Invalid(format!(
@@ -110,7 +112,8 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
         return Err(Refusal::Conflict(format!("the name {} is reserved; choose another", new.id)));
     }
 
-    // Check that the delegation chain resolves with the new principal in it.
+    // The sponsor may have a sponsor too, and the whole chain must be valid. Resolve it in a copy
+    // of the state. A disabled principal does not resolve, so the copy has it enabled.
     let mut with_new = state.clone();
     let enabled = Principal { disabled: false, ..new.clone() };
     with_new.principals.insert_mut(new.id.clone(), enabled);

@@ -12,7 +12,10 @@ use crate::state::ControlState;
 use crate::state::callers::{require_group_member, require_system_caller};
 use crate::types::refusal::Refusal;
 
-/// Returns the events of a command about the disclosure index, the detection rules or their alerts.
+/// Checks a monitoring command, and returns the events to append to the log.
+///
+/// Monitoring covers the disclosure index, which records who saw which sensitive values, and the
+/// detection rules, which scan audit records and raise alerts for their findings.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -36,8 +39,9 @@ pub(super) fn decide(
         MonitoringCommand::ReportFindings { source, findings, progress } => {
             require_system_caller(actor)?;
 
-            // A run is repeated if the outcome of its report is unknown. A report that does not
-            // advance the rule's progress is such a duplicate, and is ignored.
+            // `progress` is how far the rule has read. A sender that does not learn whether its
+            // report was logged repeats it. A report that does not advance the progress is
+            // therefore a duplicate, and is ignored.
             if let Some(old) = state.log.monitoring.progress.get(&source.rule)
                 && let Some(new) = progress
                 && old.next_record >= new.next_record

@@ -134,11 +134,15 @@ pub(super) fn apply_step_advanced(
 }
 
 /// Applies an `ApprovalUsed` event, which records that a granted approval was acted on.
+///
+/// An approval covers a configuration change, a deployment or SQL. Several database sessions can
+/// wait for the same SQL approval. Each of these "waiters" uses the approval separately.
 pub(super) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalUsed { id, key, .. } = &envelope.event else { return };
     let Some(approval) = approval_mut(state, id) else { return };
 
-    // An edge reports the use for one of its waiting sessions, which `key` identifies.
+    // For SQL, the event comes from the edge proxy that has the session. `key` identifies the
+    // waiter, which is marked as having used the approval.
     if let ActorName::Node(edge) = &envelope.actor
         && let Some(waiter) = approval.waiters.find(edge, key)
     {
@@ -150,8 +154,8 @@ pub(super) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelop
             scripts::apply_started(approval, &waiter);
         }
 
-        // C4: a script or a retried statement is approved for one run, however many sessions have
-        // a grant.
+        // A script, or a statement that its client sends again after the approval, is approved for
+        // one run only (C4). The other waiters are therefore cancelled.
         let is_retried = approval.request.subject == RequestSubject::RETRIED_STATEMENT;
         if starts_script || is_retried {
             approval
@@ -160,10 +164,12 @@ pub(super) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelop
         }
     }
 
-    // One use completes a configuration change or a deployment. An approval for a statement is
-    // complete only when no session waits for it any more.
+    // A configuration change remembers the log position at which it was made.
     let is_config_change = approval.request.config().is_some();
     approval.applied = if is_config_change { Some((envelope.seq, envelope.epoch)) } else { None };
+
+    // One use completes a configuration change or a deployment. An approval for SQL is complete
+    // only when no session waits for it any more, which `mark_used_if_done` checks.
     if is_config_change || approval.request.deployment().is_some() {
         approval.status = ApprovalStatus::Used;
     }

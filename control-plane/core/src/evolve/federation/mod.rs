@@ -17,8 +17,9 @@ use crate::types::federation::trust::{Trust, TrustRemoval};
 use crate::types::federation::{ExternalAccount, Federation, account_key};
 use crate::types::hash::EventHash;
 
-/// Applies a `TrustAdded` event, which stores an identity provider, a rule for logging in, or the
-/// link of a user to an account at a provider.
+/// Applies a `TrustAdded` event, which stores one setting for logins through identity providers: a
+/// provider, a group mapping, a SCIM token, a workload's login rule, or the link between a user and
+/// an account at a provider.
 pub(super) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
     let federation = &mut state.credentials.federation;
     match trust.clone() {
@@ -55,7 +56,8 @@ pub(super) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
             let account = ExternalAccount { issuer, subject, granted };
 
             federation.linked.insert_mut(user.clone(), ());
-            // C6: a login key would keep working after the provider has disabled the account.
+            // From now on the user must log in through the provider. Their own login keys would
+            // keep working after the provider has disabled the account, so they are removed (C6).
             invitation::remove_login_credentials(state, &user);
             store_account(state, &user, &account);
         }

@@ -6,25 +6,30 @@ use crate::types::federation::trust::{Trust, TrustRemoval};
 use crate::types::identity::CredentialRegistry;
 use crate::types::identity::holders::Credential;
 
-/// Updates the record of who has held a credential that is not their own (C4, C7). Whoever issues
-/// a credential has seen it, and so becomes one of its holders.
+/// Updates `holders`, the record of who has seen another principal's credential (C4, C7).
 ///
-/// Call this before the event changes the rest of the state.
+/// Whoever issues a token or a password has seen it, and could use it to act as its owner. Approval
+/// checks read this record, so that one person cannot both request and approve. `holders.add` takes
+/// the owner, the holder, the credential and its expiry time, if any.
+///
+/// Call this before the event changes the rest of the state, because it reads the invitation or
+/// rule that the event removes.
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     use Credential::{LoginKey, Password, ScimToken, Token, WorkloadRule};
     let CredentialRegistry { holders, invitations, federation, .. } = &mut state.credentials;
-    let by = &envelope.actor;
+    let issuer = &envelope.actor;
     let at = envelope.at;
 
     match &envelope.event {
         // A delegation's token is not recorded. Its requests name the delegating person, so it is
         // no way to act in another's name.
         Event::TokenIssued { token } if token.delegation.is_none() => {
-            holders.add(&token.principal, by, Token, Some(token.expires_at))
+            holders.add(&token.principal, issuer, Token, Some(token.expires_at))
         }
-        Event::PasswordSet { id, number, .. } => holders.add(id, by, Password(*number), None),
+        Event::PasswordSet { id, number, .. } => holders.add(id, issuer, Password(*number), None),
         Event::PasswordRemoved { id, number } => holders.set_end_time(id, &Password(*number), at),
-        // The issuer of an unconfirmed invitation could have registered the login key.
+        // An invitation is unconfirmed if one administrator issued it without the approval that is
+        // now required. That administrator could have redeemed it and kept the login key.
         Event::InvitationUsed { hash, expires_at, confirmed: false, .. } => {
             if let Some(invitation) = invitations.get(hash) {
                 let key = LoginKey(*hash);
@@ -51,7 +56,11 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     }
 }
 
-/// Updates the holders of the credentials that `trust` creates or replaces.
+/// Updates `holders`, the record of who could use another principal's credential, when the identity
+/// provider setting `trust` is added.
+///
+/// The author of a workload's login rule or of a SCIM token counts as its holder, with no expiry. A
+/// credential that the setting replaces ends at the time of the event.
 fn record_added_trust(
     credentials: &mut CredentialRegistry,
     envelope: &EventEnvelope,

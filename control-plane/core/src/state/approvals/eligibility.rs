@@ -161,7 +161,11 @@ fn check_approver_eligible(
     Ok(())
 }
 
-/// Checks that `approver` is not the requester, and cannot be acting as the requester.
+/// Checks that `approver` is independent of whoever requested `approval`, so that nobody approves
+/// their own request under another name.
+///
+/// One principal can act for another, as an agent does for its user. The approver is therefore also
+/// compared with everyone whom the requester acts for.
 fn check_not_requester(
     state: &ControlState,
     approver: &Actor,
@@ -186,8 +190,8 @@ fn check_not_requester(
         return refuse(why);
     }
 
-    // The same applies to everyone else who is involved: the excluded voters, and the principals
-    // that the requester acts for.
+    // The same applies to the principals that the requester acts for. `excluded_voters` recorded
+    // them at the time of the request, and `requester_chain` lists them now.
     let requester_chain =
         state.resolve_requester(request, at).map(|actor| actor.chain).unwrap_or_default();
     let mut involved: Vec<&PrincipalId> = approval.excluded_voters.iter().collect();

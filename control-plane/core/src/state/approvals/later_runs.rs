@@ -9,7 +9,11 @@ use crate::types::approvals::request::{ApprovalRequest, ApprovalStatus, RequestS
 use crate::types::refusal::Refusal;
 
 impl ControlState {
-    /// Returns the open request that `request` repeats, if no session waits for either.
+    /// Returns an earlier, still usable approval that asks for the same thing as `request`, or
+    /// `None` if there is none.
+    ///
+    /// This applies only to SQL that runs some time after its approval, with no session waiting for
+    /// it. The sender of such SQL may submit it several times.
     #[must_use]
     pub fn find_duplicate_request(
         &self,
@@ -25,8 +29,10 @@ impl ControlState {
             let earlier = &approval.request;
             let is_open = match approval.status {
                 ApprovalStatus::Pending => true,
-                // A granted request must meet the terms that apply now. A retried statement is
-                // excluded: a grant that did not cover its repetition never will.
+                // The policy may have changed, so a granted approval must meet the requirements of
+                // the new request. A retried statement is one that the client sends again after the
+                // approval. If that led to a new request, the approval did not cover it and never
+                // will.
                 ApprovalStatus::Granted => {
                     earlier.subject != RequestSubject::RETRIED_STATEMENT
                         && find_unmet_term(self, at, approval, request).is_none()
@@ -85,15 +91,18 @@ pub(crate) fn is_usable(approval: &Approval, at: Timestamp) -> bool {
     approval.status == ApprovalStatus::Granted && at < approval.expires_at
 }
 
-/// Compares an earlier `approval` with what the rules require for `request` now. Returns a message
-/// about the first requirement that it does not meet, or `None` if it meets all of them.
+/// Checks whether an earlier `approval` is good enough for the new `request`.
+///
+/// `request` carries the requirements of the policy rule that now makes the statement wait for
+/// approval. They may be stricter than when `approval` was granted. Returns a message about the
+/// first unmet requirement, or `None` if all are met.
 pub(crate) fn find_unmet_term(
     state: &ControlState,
     at: Timestamp,
     approval: &Approval,
     request: &ApprovalRequest,
 ) -> Option<&'static str> {
-    let approved = &approval.request;
+    let earlier_request = &approval.request;
 
     let approvers = state.valid_approvers(approval, at);
     if state.first_incomplete_step(request, &approvers).is_some() {
@@ -101,19 +110,20 @@ pub(crate) fn find_unmet_term(
             "the rule that holds this statement requires different or additional approvers",
         );
     }
-    if request.step_up && !approved.step_up {
+    if request.step_up && !earlier_request.step_up {
         return Some("the rule that holds this statement requires a fresh login by its approvers");
     }
 
-    // A request with a quorum of zero needs no votes, only a confirmation. An approved template
-    // replaces the confirmation only for a request that needs votes.
+    // A rule can require votes from approvers, a confirmation from the person behind the requester,
+    // or both. A template is a statement approved in advance for many runs. Its approval waives the
+    // confirmation, unless the confirmation is all that the rule requires.
     let needs_votes = request.quorum > 0;
-    let is_confirmation_waived = needs_votes && approved.template().is_some();
-    if request.confirm && !is_confirmation_waived && !approved.confirm {
+    let is_confirmation_waived = needs_votes && earlier_request.template().is_some();
+    if request.confirm && !is_confirmation_waived && !earlier_request.confirm {
         return Some("the rule that holds this statement requires a confirmation");
     }
 
-    if find_ticket(&request.ticket_patterns, approved).is_err() {
+    if find_ticket(&request.ticket_patterns, earlier_request).is_err() {
         return Some(
             "the rule that holds this statement requires a ticket reference that the approval lacks",
         );

@@ -152,7 +152,8 @@ impl IdentityProvider {
         !is_mapped(text) && text.split([',', ';', '[', ']', '"']).map(str::trim).any(is_mapped)
     }
 
-    /// Returns the mappings that apply to the user.
+    /// Returns the mappings that match the groups in a user's login `claims`. A mapping gives the
+    /// members of a group at the identity provider a group in Writ.
     ///
     /// A missing claim is an error, not an empty list: policies can forbid things to a group, so
     /// dropping groups could widen access.
@@ -172,8 +173,8 @@ impl IdentityProvider {
             )));
         }
 
-        let groups = claims.get(claim).and_then(|value| self.parse_groups(value));
-        let Some(groups) = groups else {
+        let user_groups = claims.get(claim).and_then(|value| self.parse_groups(value));
+        let Some(user_groups) = user_groups else {
             return Err(Refusal::Login(format!(
                 "the identity provider's `{claim}` claim is not a list of groups; an administrator can change its format there, or name a nested claim with --groups-claim {claim}.NAME"
             )));
@@ -184,12 +185,12 @@ impl IdentityProvider {
             let value = &mapping.provider_group;
             // A mapping refers to a group by name unless it is a UUID or starts with `id:`. The
             // login fails if a name was probably meant as an ID.
-            if groups.iter().any(|group| group.is_name_mapping_likely_an_id(value)) {
+            if user_groups.iter().any(|group| group.is_name_mapping_likely_an_id(value)) {
                 return Err(Refusal::Login(format!(
                     "a mapping uses {value:?} as a group's name, but the `{claim}` claim has it as an ID, or has IDs of that form; an administrator can map \"id:{value}\" instead"
                 )));
             }
-            if groups.iter().any(|group| group.matches_mapping_value(value)) {
+            if user_groups.iter().any(|group| group.matches_mapping_value(value)) {
                 matching.insert(mapping.clone());
             }
         }

@@ -73,8 +73,11 @@ pub(super) fn decide(
     set_group(context, id, existing, ScimGroup { resource, members })
 }
 
-/// Returns the events that store `group` under `id`, and update the Writ groups of the affected
-/// members. `before` is the group's previous state, or `None` if it is new.
+/// Returns the events that store a group which an identity provider has written through SCIM.
+/// `before` is the previous state of the group `id`, or `None` if it is new.
+///
+/// A provider's group can be mapped to Writ groups, so the events also update the Writ groups of
+/// the affected members.
 fn set_group(
     context: WriteContext<'_>,
     id: &String,
@@ -105,19 +108,21 @@ fn set_group(
     let old_members = before.map(|group| group.members.clone()).unwrap_or_default();
     let mut added = members_only_in(&members, &old_members);
     let removed = members_only_in(&old_members, &members);
-    // A deleted user or a nested group must not keep the other members from changing, so it is
-    // ignored. The answer omits it.
+    // The provider may list a deleted user or a nested group as a member. Refusing that would block
+    // the changes to the other members, so unknown members are ignored.
     added.retain(|member| directory.users.contains_key(member));
 
-    // A new name can change the mappings of every member.
-    let is_renamed = before.is_none_or(|group| group.resource.attributes != resource.attributes);
+    // Mappings select a group by its attributes, such as its name, so a change to those affects
+    // every member.
+    let attributes_changed =
+        before.is_none_or(|group| group.resource.attributes != resource.attributes);
     let mut affected: BTreeSet<String> = added.union(&removed).cloned().collect();
-    if is_renamed {
+    if attributes_changed {
         affected.extend(members.keys().cloned());
     }
 
     // A write that changes neither the members nor the attributes is not logged.
-    if affected.is_empty() && !is_renamed {
+    if affected.is_empty() && !attributes_changed {
         return Ok(Vec::new());
     }
 

@@ -31,14 +31,15 @@ pub(super) struct PatchOperation<'a> {
     pub(super) value: &'a Value,
 }
 
-/// Parses the body of a PATCH request into operations on single attributes. Operations on the
-/// attributes of other schemas are dropped.
+/// Parses the body of a SCIM PATCH request for a user or a group into operations on single
+/// attributes. Operations on the attributes of other schemas are dropped.
 pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperation<'_>>, Refusal> {
     let Some(operations) = get_field_ignore_case(body, "Operations").and_then(Value::as_array)
     else {
         return Err(scim_refusal("invalidSyntax", "Operations must be a list"));
     };
 
+    // One operation can name several attributes, so each is expanded before the limit is checked.
     let mut targets = Vec::new();
     for operation in operations {
         let action = parse_action(operation)?;
@@ -50,6 +51,7 @@ pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperati
         return Err(scim_refusal("tooMany", format!("send at most {OPERATIONS_MAX} operations")));
     }
 
+    // `parse_operation` returns `None` for an attribute that is to be dropped.
     let mut parsed = Vec::new();
     for (action, path, value) in targets {
         if let Some(operation) = parse_operation(kind, action, path, value)? {

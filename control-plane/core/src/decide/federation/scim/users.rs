@@ -18,8 +18,11 @@ use crate::types::federation::scim::schema::{resource_not_found, scim_refusal};
 use crate::types::federation::scim::{ScimResource, ScimUser};
 use crate::types::refusal::Refusal;
 
-/// Decides a SCIM request that creates, replaces, patches or deletes the user `id`. The attribute
-/// `active` disables or enables the user's principal.
+/// Handles a SCIM request in which an identity provider creates, replaces, patches or deletes the
+/// user `id`, and returns the events to log.
+///
+/// Each SCIM user corresponds to a principal (a Writ account), which the attribute `active`
+/// disables or enables.
 pub(super) fn decide(
     context: WriteContext<'_>,
     id: &String,
@@ -41,6 +44,7 @@ pub(super) fn decide(
         ScimWrite::Delete => return deprovision_user(context, id, require_user()?),
     };
 
+    // An existing user keeps the creation time, and the user name must stay unique.
     let created = before.map_or(context.at, |user| user.resource.created);
     let mut resource = ScimResource { attributes, created, modified: context.at };
     let name_owner = directory.by_name.get(&resource.lowercase_user_name());
@@ -51,11 +55,13 @@ pub(super) fn decide(
     let (principal, PrincipalUpdate { mut events, disabled_by_scim }) =
         create_or_update_principal(context, id, before, &resource)?;
 
-    // A user stays disabled if the write omits `active`, and the stored attributes must show that.
+    // A write that omits `active` leaves a disabled user disabled. Unless it is a patch, it has
+    // replaced all attributes, so `active: false` is put back.
     if disabled_by_scim && !matches!(write, ScimWrite::Patch(_)) {
         resource.attributes.entry("active".to_owned()).or_insert(false.into());
     }
 
+    // A write that changes neither the principal nor the attributes is not logged.
     let has_changed = before.is_none_or(|user| user.resource.attributes != resource.attributes);
     if !events.is_empty() || has_changed {
         let user = ScimUser { resource, principal, disabled_by_scim };
@@ -71,8 +77,9 @@ struct PrincipalUpdate {
     disabled_by_scim: bool,
 }
 
-/// Returns the principal of the SCIM user `id`, and the update that makes it agree with `resource`.
-/// `before` is the user's previous state, or `None` if the user is new.
+/// Returns the principal (Writ account) of the SCIM user `id`, and the events that make it agree
+/// with `resource`, the user as the identity provider has written it. `before` is the user's
+/// previous state, or `None` if the user is new.
 fn create_or_update_principal(
     context: WriteContext<'_>,
     id: &str,
@@ -83,31 +90,40 @@ fn create_or_update_principal(
     let active = resource.attributes.get("active").and_then(Value::as_bool);
     let is_deactivated = active == Some(false);
 
+    // A new SCIM user may match an existing principal, in which case there are no creation events.
     let (principal, creation_events) = match before {
         Some(user) => (user.principal.clone(), Vec::new()),
         None => find_or_create_principal(context, id, resource, is_deactivated)?,
     };
+
+    // A new principal is created in the right state. An existing one may have to change.
     let mut update = if creation_events.is_empty() {
         disable_or_enable_principal(context, &principal, before, active)?
     } else {
         PrincipalUpdate { events: creation_events, disabled_by_scim: is_deactivated }
     };
 
-    // If `externalId` was corrected, another principal may log in with it, and is disabled too.
+    // If the provider has corrected `externalId`, this person now logs in as another principal,
+    // which must be disabled too.
     if is_deactivated {
         update.events.extend(context.disable_account_owner(resource, &principal)?);
     }
     Ok((principal, update))
 }
 
-/// Disables or enables an existing principal according to the optional SCIM attribute `active`.
-/// `before` is the SCIM user's previous state, or `None` if the user is new.
+/// Disables or enables an existing principal (Writ account) as an identity provider asks with the
+/// optional SCIM attribute `active`. `before` is the SCIM user's previous state, or `None` if it is
+/// new.
+///
+/// The result's `disabled_by_scim` records that SCIM, and not an administrator, disabled the
+/// principal.
 fn disable_or_enable_principal(
     context: WriteContext<'_>,
     principal: &PrincipalId,
     before: Option<&ScimUser>,
     active: Option<bool>,
 ) -> Result<PrincipalUpdate, Refusal> {
+    // A returning user is one that the provider deleted earlier, and is now creating again.
     let returning_user = find_returning_user(context, principal);
     let was_disabled_by_scim = before.or(returning_user).is_some_and(|user| user.disabled_by_scim);
     let unchanged = PrincipalUpdate { events: Vec::new(), disabled_by_scim: was_disabled_by_scim };
@@ -118,6 +134,7 @@ fn disable_or_enable_principal(
     }
 
     if active == Some(false) {
+        // There are no events if the principal is disabled already, possibly by an administrator.
         let events = principals::disable(context.state, principal)?;
         let disabled_by_scim = was_disabled_by_scim || !events.is_empty();
         return Ok(PrincipalUpdate { events, disabled_by_scim });
@@ -146,9 +163,11 @@ fn find_returning_user<'a>(
     context.state.are_all_groups_unguarded(&groups).then_some(deleted_user)
 }
 
-/// Returns the principal for a new SCIM user, and the events that create it if it is new.
+/// Returns the principal (Writ account) for a user that an identity provider creates through SCIM,
+/// and the events that create it. There are no events if an existing principal is reused.
 ///
-/// C6: only `externalId`, which must be the user's subject, selects an existing principal.
+/// Only `externalId`, which must be the `sub` claim of the user's logins, selects an existing
+/// principal. A matching name does not, because it may belong to another person (C6).
 fn find_or_create_principal(
     context: WriteContext<'_>,
     scim_id: &str,
