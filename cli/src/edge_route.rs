@@ -55,10 +55,11 @@ pub(crate) fn edge_for_engine(edge: Option<&str>, engine: DatabaseEngine) -> Opt
 }
 
 impl EdgeRoute {
-    /// Gets a token for `database`, and selects the edge to connect to.
+    /// Prepares the route to `database`: gets a login token for it, and selects the edge (Writ's
+    /// proxy) to connect through.
     ///
-    /// `edge` is the user's choice, if any. `engine` applies if the user has only an edge's token,
-    /// with which the control plane cannot be asked.
+    /// `edge` is the address that the user chose, if any. The control plane normally reports the
+    /// database's engine. `engine` is the fallback for a user whose token is valid only at an edge.
     pub(crate) async fn find(
         settings: &ClientSettings,
         database: &str,

@@ -126,7 +126,12 @@ fn check_removals_allowed(changes: &[ShownChange], args: &ApplyArgs) -> Result<(
     )))
 }
 
-/// Proposes the templates now if the command will end before its change is approved, and names the steps that are left.
+/// Submits the file's templates for approval now, if the command is going to exit before it reaches
+/// them.
+///
+/// Templates are normally proposed after the configuration change. If that change needs a second
+/// administrator and the command does not wait, it exits at that point. This also tells the user
+/// which steps are then left to do.
 async fn propose_templates_early(
     settings: &ClientSettings,
     ApplyPlan { steps, templates }: &ApplyPlan,
@@ -159,7 +164,8 @@ async fn propose_templates_early(
     }
 }
 
-/// Makes the changes, and adds the results to `result_json`. Returns the user's next steps as text.
+/// Applies the planned configuration change, then proposes the templates and invites the new users.
+/// Adds the results to `result_json`, and returns the user's next steps as text.
 async fn execute_plan(
     settings: &ClientSettings,
     admin: &mut AdminClient,
@@ -167,13 +173,16 @@ async fn execute_plan(
     args: &ApplyArgs,
     result_json: &mut Value,
 ) -> Result<String> {
+    // If a second administrator must approve a change of the policies, they get a report of its
+    // effect.
     for (step, result) in &mut steps {
         if result.needs_approval {
             attach_policy_report(settings, step, args).await;
         }
     }
 
-    // All steps are applied as one atomic change.
+    // All steps are applied as one atomic change. If it needs an approval, `submit_with_approval`
+    // either waits for that or fails with the request's id.
     let is_dry_run = false;
     let request = build_apply_request(steps.iter().map(|(step, _)| step), is_dry_run);
     let applied = client::submit_with_approval(admin, args.approval.wait, async |admin| {
@@ -184,7 +193,8 @@ async fn execute_plan(
     result_json["applied"] = json!(true);
     result_json["epoch"] = json!(applied.epoch);
 
-    // An edge must analyze each template, so templates are proposed after their databases exist.
+    // A template's SQL must be analyzed by the proxy (edge) for its database, so templates are
+    // proposed only after their databases exist.
     let mut next_steps = propose_templates(settings, templates, result_json).await?;
 
     if args.invite {
@@ -228,7 +238,9 @@ async fn propose_templates(
     Ok(next_steps)
 }
 
-/// Returns the steps that have an effect. The control plane has checked that it would accept them.
+/// Compares the file `manifest` with the control plane's configuration, and returns the steps that
+/// make them match. The control plane has checked that it would accept the steps, and those without
+/// an effect are left out.
 async fn build_plan(
     settings: &ClientSettings,
     admin: &mut AdminClient,
@@ -253,7 +265,8 @@ async fn build_plan(
         rule_steps.push(rules::policy_step(admin, &files).await?);
     }
 
-    // New templates are proposed separately, but revoking a template is an ordinary step.
+    // Each new template needs its own approval, so it is kept apart from the steps. Revoking a
+    // template is an ordinary step.
     let (templates, revocations) = match &manifest.templates {
         Some(path) => rules::template_steps(admin, &directory.join(path)).await?,
         None => (Vec::new(), Vec::new()),

@@ -342,7 +342,9 @@ fn steps_to_disable_unlisted(manifest: &Manifest, current: &CurrentState) -> Res
     Ok(steps)
 }
 
-/// Returns the steps that add principals and memberships, and those that end them.
+/// Returns two lists of steps that make the principals (users, agents and so on) match the file.
+/// The first adds principals and group memberships. The second disables principals and removes
+/// memberships, and must run last because it can take away the caller's own rights.
 fn principal_and_membership_steps(
     manifest: &Manifest,
     current: &CurrentState,
@@ -351,6 +353,7 @@ fn principal_and_membership_steps(
     let mut additions = Vec::new();
     let mut reductions = steps_to_disable_unlisted(manifest, current)?;
 
+    // `declared` maps each principal in the file to its groups. Existing ones are taken out of it.
     for principal in &current.principals {
         let listed_groups = declared.remove(&principal.id).unwrap_or_default();
         let (addition, reduction) = membership_steps(manifest, current, principal, &listed_groups);
@@ -369,8 +372,12 @@ fn principal_and_membership_steps(
     Ok((additions, reductions))
 }
 
-/// Returns the step that adds an existing principal to the `listed` groups, and the later step
-/// that removes it from the other groups that the file manages.
+/// Returns up to two steps that give an existing principal the groups `listed` for it in the file.
+/// The first adds the missing groups. The second removes the unlisted ones, but only those that the
+/// file manages: it lists the group, and no identity provider grants it.
+///
+/// The steps are separate because removals run last. The caller may be removing itself from
+/// `admins`.
 fn membership_steps(
     manifest: &Manifest,
     current: &CurrentState,
@@ -385,7 +392,8 @@ fn membership_steps(
         |group: &String| is_managed_group(manifest, current, group) && !listed.contains(group);
     let (lost, kept): (Vec<_>, Vec<_>) = old_and_gained.iter().cloned().partition(is_lost);
 
-    // Each step replaces the principal's whole list of groups.
+    // Each step replaces the principal's whole list of groups, so the first sets `old_and_gained`,
+    // and the second sets what is `kept` of those.
     let set_groups = |groups: Vec<String>| {
         change_from_command(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
     };

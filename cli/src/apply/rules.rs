@@ -200,8 +200,11 @@ pub(super) async fn two_admin_options_step(
     ))
 }
 
-/// Returns the templates in `directory` that are neither active nor pending, and the steps that
-/// revoke the unlisted ones.
+/// Compares the template files in `directory` with the control plane's open templates, which are
+/// those that are approved or waiting for approval.
+///
+/// Returns the templates to propose because they are new or changed, and the steps that revoke the
+/// open templates without a file.
 pub(super) async fn template_steps(
     admin: &mut AdminClient,
     directory: &Path,

@@ -50,7 +50,8 @@ fn mentioned_commands(text: &str, is_page: bool) -> Vec<String> {
         }
     }
 
-    // A mention starts with the first text of a pair, and ends at any character of the second.
+    // Each pair is the text that opens a mention, and the characters that can close it. The pairs
+    // cover backticks, two positions of a string literal in Rust source, and a hint after a colon.
     let delimiters =
         [("`writ ", "`"), ("list: \"writ ", "\""), (", \"writ ", "\""), (": writ ", "\";")];
     let mut commands = Vec::new();

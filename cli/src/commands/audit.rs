@@ -338,13 +338,14 @@ impl LakeCursor {
         Ok(Self { query, last: LakePosition { index, ingested_by_us }, is_caught_up: false })
     }
 
-    /// Polls the lake until it has rows after the cursor. Returns them, and advances the cursor.
+    /// Polls the lake (the audit log's server) until it has rows after this cursor's position.
+    /// Returns those rows, and moves the position past them.
     pub(super) async fn next_rows(
         &mut self,
         client: &tokio_postgres::Client,
     ) -> Result<Vec<Value>> {
         loop {
-            // A backlog is read without a pause.
+            // If the previous batch was full, more rows are probably waiting, so there is no pause.
             if self.is_caught_up {
                 tokio::time::sleep(TAIL_POLL_INTERVAL).await;
             }
@@ -357,10 +358,14 @@ impl LakeCursor {
             let batch = run_query(client, &query).await?;
             self.is_caught_up = batch.rows.len() < TAIL_ROWS_MAX;
 
-            // The first column of each row is its `lake_index`.
+            // An empty batch leads to another poll. Otherwise the last row's first column, which is
+            // its `lake_index`, is the new position.
             if let Some(last_row) = batch.rows.last()
                 && let Some(index) = first_column_as_i64(last_row)
             {
+                // The lake's current time, in microseconds, is saved too. If a row up to `index`
+                // later shows a newer arrival time, the lake was restored and the row must be read
+                // again.
                 let ingested_by_us = query_number(client, NOW_US_QUERY).await?;
                 self.last = LakePosition { index, ingested_by_us };
                 return Ok(batch.into_json_objects());
@@ -369,18 +374,22 @@ impl LakeCursor {
     }
 }
 
-/// Prints statements as they are recorded, and reconnects after each failure.
+/// Runs `writ audit tail`, which prints each SQL statement as the lake (the audit log's server)
+/// records it. It reconnects after each failure, and never returns once it has connected.
 async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOutcome> {
-    // Only a failure of the first connection ends the command.
+    // The first connection is made outside the retry loop, so that its failure ends the command.
     let client = connect_and_warn_if_restricted(settings, lake).await?;
     let mut first_client = Some(client);
 
-    // A position beyond the end makes the cursor start after the lake's newest record.
+    // `position` is the last record that was printed. `LakeCursor::new` lowers a position to the
+    // lake's newest record, so starting at the maximum prints only new records.
     let mut position = LakePosition { index: i64::MAX, ingested_by_us: None };
     let mut backoff = ReconnectBackoff::default();
 
     loop {
         let start_index = position.index;
+
+        // This block uses one connection, and ends only with an error.
         let print_until_failure = async {
             let client = match first_client.take() {
                 Some(client) => client,
@@ -389,6 +398,7 @@ async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOu
 
             let mut cursor = LakeCursor::new(TAIL_QUERY.to_owned(), position, &client).await?;
             loop {
+                // All rows up to the cursor have been printed, so a new connection can resume here.
                 position = cursor.last;
                 let rows = cursor.next_rows(&client).await?;
                 for row in &rows {

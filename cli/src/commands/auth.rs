@@ -67,51 +67,55 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     Ok(CommandOutcome::Done)
 }
 
-/// Logs in with the first method that applies. Returns the login to save, the user's name, and
-/// the time at which the token expires.
+/// Logs in with the first method that applies: an invitation, a token that the user gave, this
+/// machine's login key (a private key), single sign-on, or a token that the user pastes.
+///
+/// Returns the login to save, the user's name, and the time at which the token expires.
 async fn authenticate(
     settings: &ClientSettings,
     login: &LoginArgs,
     invitation: Option<String>,
 ) -> Result<(SavedLogin, String, i64)> {
-    // Every method saves the control plane's URL and the path of its CA certificate.
+    // Every method adds its credentials to `base_login`, which says how to reach the control plane.
     let ca_path = settings.ca_path()?;
     let ca = std::path::absolute(ca_path).map_err(|error| file_error(ca_path, error))?;
     let control_plane = settings.control_plane_url()?.to_owned();
-    let cluster =
+    let base_login =
         SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
 
     // An invitation registers a new login key for this machine.
     if let Some(invitation) = invitation {
         let key = LoginKey::generate()?;
         let reply = login_key::redeem_invitation(settings, &invitation, &key).await?;
-        return Ok(saved_login_from_key(cluster, key.to_hex(), reply));
+        return Ok(saved_login_from_key(base_login, key.to_hex(), reply));
     }
 
     // An existing token or key is used unless an option asks for single sign-on.
     let wants_sso = federated_login::has_sso_option(login);
     if !wants_sso && let Some(token) = settings.explicit_token() {
-        return saved_login_from_token(settings, cluster, token.to_owned()).await;
+        return saved_login_from_token(settings, base_login, token.to_owned()).await;
     }
     if !wants_sso && let Some((principal, key_hex)) = settings.principal_and_key() {
         let key = LoginKey::from_hex(key_hex)?;
         let refusal = match login_key::log_in(settings, principal, &key).await {
-            Ok(reply) => return Ok(saved_login_from_key(cluster, key_hex.to_owned(), reply)),
+            Ok(reply) => return Ok(saved_login_from_key(base_login, key_hex.to_owned(), reply)),
             Err(refusal) => refusal,
         };
 
-        // The key was refused, but the user may have been moved to single sign-on.
+        // The user may have been moved to single sign-on, so that is tried next. If there is no
+        // identity provider, the key's refusal is the error.
         let sso_reply = federated_login::log_in(settings, login).await?.ok_or(refusal)?;
-        return Ok(saved_login_from_sso_reply(cluster, sso_reply));
+        return Ok(saved_login_from_sso_reply(base_login, sso_reply));
     }
 
+    // `None` means that the cluster has no identity provider.
     if let Some(sso_reply) = federated_login::log_in(settings, login).await? {
-        return Ok(saved_login_from_sso_reply(cluster, sso_reply));
+        return Ok(saved_login_from_sso_reply(base_login, sso_reply));
     }
 
     print_note("Single sign-on is not set up. Give a token, or run `writ login --invitation`.");
     let token = read_secret_from_stdin("token")?;
-    saved_login_from_token(settings, cluster, token).await
+    saved_login_from_token(settings, base_login, token).await
 }
 
 async fn saved_login_from_token(

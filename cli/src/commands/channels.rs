@@ -51,13 +51,16 @@ pub(crate) async fn run(
     Ok(CommandOutcome::Done)
 }
 
-/// Adds a notification channel, or replaces one. For a webhook, prints its signing secret.
+/// Adds or replaces a notification channel, such as a webhook or an email address. For a webhook,
+/// also prints the secret with which the receiver can verify the signature of each message.
 async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChannel) -> Result<()> {
     let name = args.name.clone();
     let is_webhook = args.webhook.is_some();
     let request = build_add_request(args)?;
 
-    // If the change needs a second administrator, the call fails and names the approval request.
+    // A change that needs a second administrator fails with the ID of its approval request.
+    // `wait_for_approval` waits for that request on a terminal, and otherwise returns an error. The
+    // note comes first, because the secret may then never be printed below.
     if let Err(status) = admin.add_channel(request).await {
         if is_webhook && client::pending_approval_id(&status).is_some() {
             print_note(&format!(

@@ -97,7 +97,8 @@ pub(crate) async fn run(
     print_submit_result(settings, &message, reply)
 }
 
-/// Adds a database, and reports whether an edge can connect to it.
+/// Registers a database with the control plane, waits for the edges (Writ's proxies) to try
+/// connecting to it, and reports the result. The registration stays even if they cannot connect.
 async fn add_database(settings: &ClientSettings, args: AddDatabase) -> Result<CommandOutcome> {
     let name = args.name.clone();
     let environment = args.environment.clone();
@@ -127,7 +128,8 @@ async fn add_database(settings: &ClientSettings, args: AddDatabase) -> Result<Co
     let text = format!("{name} is added (epoch {}); {description}", reply.epoch);
     print_result(settings.format, &text, &value);
 
-    // An engine has a hint only if each of its databases needs its own port on an edge.
+    // With some engines, each database needs its own port on an edge. Only those engines have a
+    // hint, which is shown if no edge has such a port yet.
     let port_hint = engines::commands_for(engine).doctor.missing_port_hint(&name);
     if let Some(hint) = port_hint
         && !client::has_edge_port(&mut admin, &environment, &name).await?
@@ -219,8 +221,9 @@ impl DatabaseReachability {
         }
     }
 
-    /// Derives the reachability of the database `name`, which was added in `epoch`, from the
-    /// status that the edges report.
+    /// Determines from the status reports of the edges (Writ's proxies) whether any of them can
+    /// connect to the database `name`. `epoch` is the configuration version that added the
+    /// database.
     fn from_edge_status(
         mut edges: Vec<v1::EdgeStatus>,
         name: &str,
@@ -240,7 +243,8 @@ impl DatabaseReachability {
             edges.iter().filter(|edge| edge.served_epoch >= epoch).collect();
         let lists_database = |names: &[String]| names.iter().any(|listed| listed == name);
 
-        // One edge that has reached the database is enough.
+        // An edge lists only the databases that it has not reached, so absence from that list means
+        // success. One successful edge is enough.
         for edge in &current_edges {
             if !lists_database(&edge.unreachable_databases) {
                 return Self::By(edge.id.clone());
@@ -257,6 +261,8 @@ impl DatabaseReachability {
             }
         }
 
+        // No edge has reported a cause, so the result only names the edges that have not reached
+        // it.
         let edge_ids = edges.into_iter().map(|edge| edge.id).collect();
         Self::Not(edge_ids)
     }

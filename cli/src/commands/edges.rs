@@ -60,7 +60,8 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
 /// Interval at which the nodes' status is polled. Edges send a heartbeat every two seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Stops `edge` from accepting new sessions. If `wait` is set, waits until its last session ends.
+/// Drains `edge` (a Writ proxy): it accepts no new sessions, and closes the existing ones as they
+/// become idle. `deadline` is in milliseconds. If `wait` is set, waits until no session is left.
 async fn drain(
     settings: &ClientSettings,
     edge: String,
@@ -75,10 +76,10 @@ async fn drain(
     let reply = client::submit(&mut admin, Command::DrainEdge(drain)).await?;
 
     if wait {
-        // Only a heartbeat after this point counts. An earlier one may describe a previous drain,
-        // or miss the newest session.
-        let status = draining_edge_status(&mut admin, &edge).await?;
-        while !is_drained(&mut admin, &edge, status.last_seen_micros).await? {
+        // An edge reports its sessions in periodic heartbeats. The latest one may describe a
+        // previous drain or miss the newest session, so `is_drained` accepts only a later one.
+        let initial_status = draining_edge_status(&mut admin, &edge).await?;
+        while !is_drained(&mut admin, &edge, initial_status.last_seen_micros).await? {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -184,7 +185,8 @@ fn describe_drain_progress(edge: &v1::EdgeStatus) -> String {
     }
 }
 
-/// Describes a node for `writ edges list`. `epoch` is the control plane's newest epoch.
+/// Describes a node, which is an edge (proxy) or a lake (audit server), for `writ edges list`.
+/// `epoch` is the newest configuration version, which every node should have acknowledged.
 fn edge_row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
     let kind = match edge.kind() {
         v1::NodeKind::Edge => "edge",
@@ -192,7 +194,7 @@ fn edge_row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
         v1::NodeKind::Unspecified => "unknown",
     };
 
-    // A drain shows if the edge reports it, or if the event log records it.
+    // A node is draining if it says so itself, or if the control plane has recorded who ordered it.
     let has_drain = edge.draining || !edge.drained_by.is_empty();
 
     // The state names only the first condition that applies.

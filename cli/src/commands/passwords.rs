@@ -80,8 +80,8 @@ async fn set(
     let request = v1::ListPasswordsRequest { id: id.clone() };
     let existing = admin.list_passwords(request).await?.into_inner();
 
-    // A service's passwords share one salt, because SCRAM sends the salt before the client proves
-    // which password it knows.
+    // A service can have several passwords. SCRAM sends the salt before the client proves which one
+    // it knows, so they must share one salt. Only the first password gets a new one.
     let salt = match existing.salt.as_slice() {
         [] => random_bytes::<SALT_BYTES>(),
         existing_salt => existing_salt

@@ -134,7 +134,8 @@ pub(super) fn spawn(dir: &Path) -> Result<u32> {
     Ok(command.spawn().map_err(|error| file_error(Path::new("writ"), error))?.id())
 }
 
-/// Generates traffic until `writ dev` stops.
+/// Generates sample traffic for `writ dev --demo` until `writ dev` stops. `dir` is its data
+/// directory. Each target below holds the connection settings of one sample identity.
 pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
     // `writ dev` writes the developer's URL to `dev.env` once everything is ready.
     let always_alive = || Ok(());
@@ -149,6 +150,7 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
 
     // Start the clients that run ordinary statements. Each is a service or a sample user.
     for client in &CLIENTS {
+        // A service is given by its ID, which has the form `service:NAME`. A sample user is not.
         let is_service = client.role.contains(':');
         let target = if is_service {
             service_target(dir, client.role, &developer).await?
@@ -159,7 +161,8 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
         tokio::spawn(repeat_forever_with_pause(RETRY_MS, run_client));
     }
 
-    // Start the incident, and the statements that are held for approval.
+    // Start the scripted incident, which plays once, and the statements that need approval.
+    // `verdict` says whether a sample DBA approves or denies one, or leaves it to the user.
     tokio::spawn(run_incident(Arc::from(dir), developer.clone()));
     for (sql, verdict) in HELD_STATEMENTS {
         let task_dir: Arc<Path> = Arc::from(dir);

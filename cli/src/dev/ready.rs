@@ -41,14 +41,16 @@ pub(super) async fn check_columns_classified(
     }
 }
 
-/// Waits until a restarted plane is ready. Fails as soon as `check_alive` reports that the plane's
-/// process has exited.
+/// Waits until a server of `writ dev` is ready after its restart. `plane` says which one: the
+/// control plane, the edge (proxy) or the lake (audit server). Fails as soon as `check_alive`
+/// reports that its process has exited.
 pub(super) async fn wait_for_restart(
     dir: &Path,
     settings: &DevSettings,
     plane: Plane,
     mut check_alive: impl FnMut() -> Result<()>,
 ) -> Result<()> {
+    // The edge and the lake are nodes that follow the control plane, which has no node kind itself.
     let (node_kind, address) = match plane {
         Plane::ControlPlane => (None, settings.control_plane_addr()),
         Plane::Edge => (Some(v1::NodeKind::Edge), settings.edge_addr()),
@@ -74,7 +76,7 @@ pub(super) async fn wait_for_restart(
     // An edge serves without its control plane, so do not wait if the control plane is down.
     let Ok(admin) = sample_logins::admin_client(dir).await else { return Ok(()) };
 
-    // Otherwise a node is ready once it has acknowledged the newest configuration.
+    // Otherwise a node is ready once it has acknowledged the newest epoch (configuration version).
     let check_epoch = || check_node_has_latest_epoch(admin.clone(), node_kind);
     poll_until(plane.name(), &mut check_alive, check_epoch).await
 }

@@ -203,8 +203,9 @@ async fn run_in_background(dir: &Path, demo: bool) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
-/// Starts the sample databases and the three planes in order, and waits until each is ready.
-/// `provider` is the process of the identity provider, if there is one.
+/// Starts everything that `writ dev` runs, and waits until each part is ready: the sample databases
+/// and the three servers, or "planes". These are the control plane, the lake (audit server) and the
+/// edge (proxy). `provider` is the process of the sample identity provider, if there is one.
 async fn start_services(
     planes: &mut StartedPlanes,
     mut provider: Option<&mut Child>,
@@ -228,7 +229,8 @@ async fn start_services(
         oidc::register(dir, settings, provider).await?;
     }
 
-    // Start the lake, and wait until it has the newest configuration.
+    // Start the lake, which enrolls with a single-use join token on its first run. Wait until it
+    // has the newest epoch (configuration version).
     let join_token = join_token_for(&mut admin, dir, Plane::Lake).await?;
     let lake_file = lake_config(dir, settings, join_token);
     state_files::write_toml(&config_path(dir, Plane::Lake), &lake_file)?;
@@ -236,6 +238,7 @@ async fn start_services(
     let check_lake_epoch = || ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Lake);
     poll_until("the lake", || planes.check_running(dir), check_lake_epoch).await?;
 
+    // `targets` provides the connection settings of the sample users, such as the auditor.
     let targets = SampleTargets { dir, settings, tokens: &tokens };
     start_edge(planes, &mut admin, &targets).await?;
 
@@ -257,7 +260,7 @@ async fn start_services(
     env_file.write(dir)
 }
 
-/// Starts the edge, and waits until it serves each database.
+/// Starts the edge (Writ's proxy) for `writ dev`, and waits until it serves each database.
 async fn start_edge(
     planes: &mut StartedPlanes,
     admin: &mut AdminClient,
@@ -267,7 +270,8 @@ async fn start_edge(
     let join_token = join_token_for(admin, dir, Plane::Edge).await?;
     let database_names = write_edge_config(dir, settings, join_token)?;
 
-    // Each database prepares for the start, and returns the steps that follow it.
+    // Each database engine has its own setup around the edge's start. `prepare_edge_start` does the
+    // first part, and returns an object with the checks and steps that follow the start.
     let administrator = targets.edge_login("ADMIN")?;
     let mut startups = Vec::new();
     for database in engines::dev::databases_in_use(settings) {
@@ -275,6 +279,8 @@ async fn start_edge(
     }
     planes.start(dir, Plane::Edge).await?;
 
+    // The edge must first reach each database and classify its columns, that is, find the sensitive
+    // ones. Every wait fails early if a server has exited.
     let mut check_alive = || planes.check_running(dir);
     wait_until_classified(admin, &startups, database_names, &mut check_alive).await?;
 

@@ -44,7 +44,8 @@ pub(super) fn check_control_plane_members(report: &mut Report, status: &v1::Clus
         report.warn(CHECK, "with fewer than 3 nodes, it cannot survive the loss of one", fix);
     }
 
-    // A rolling upgrade awaits finalization if every node supports a higher level than the log.
+    // A level is a version of the event log's format. After a rolling upgrade, every node supports
+    // a higher level than the log uses, until an administrator finalizes the upgrade.
     let are_all_upgraded = members.iter().all(|member| member.level > status.level);
     if members.len() > 1 && are_all_upgraded {
         let fix = "When you no longer need to roll back, run `writ cluster finalize`.";

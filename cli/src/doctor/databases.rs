@@ -41,7 +41,8 @@ pub(super) async fn check_reachability_and_roles(
         return;
     }
 
-    // Find an edge that serves each database.
+    // Report the edges (Writ's proxies) that cannot reach a database, and keep the address of one
+    // that can.
     let mut served = Vec::new();
     for database in databases {
         if let Some(edge) = check_edges_reach_database(report, database, nodes) {
@@ -64,6 +65,7 @@ pub(super) async fn check_reachability_and_roles(
         }
     }
 
+    // The role checks are reported as passed only if no database was skipped.
     if checked_count == databases.len() {
         pass_role_checks(report, databases);
     }

@@ -25,10 +25,12 @@ pub(crate) async fn lock_saved_login() -> Result<File> {
     tokio::task::spawn_blocking(lock).await.map_err(|error| Failure::other(error.to_string()))?
 }
 
-/// Returns the saved token, after refreshing it if half of its lifetime has passed. If the refresh
-/// fails for a temporary reason, the old token is used until it expires.
+/// Returns the access token of the saved single sign-on login, after refreshing it if half of its
+/// lifetime has passed. If the refresh fails for a temporary reason, the old token is used until it
+/// expires.
 ///
-/// `original` is the saved login as of this command's start.
+/// `original` is the saved login as of this command's start. Another process may have changed the
+/// file since then, so it is read again.
 pub(crate) async fn current_token(
     settings: &ClientSettings,
     original: &SavedLogin,
@@ -45,15 +47,16 @@ pub(crate) async fn current_token(
         return Err(login_ended());
     }
 
-    let token = saved.token.clone().ok_or_else(login_ended)?;
+    let old_token = saved.token.clone().ok_or_else(login_ended)?;
     let refresh_token = saved.refresh_token.clone().ok_or_else(login_ended)?;
-    if decode_claims(&token).is_some_and(|claims| claims.is_before_half_lifetime()) {
-        return Ok(token);
+    if decode_claims(&old_token).is_some_and(|claims| claims.is_before_half_lifetime()) {
+        return Ok(old_token);
     }
 
+    // The outer error means that the control plane was not reached. The inner result is its answer.
     let answer = match redeem_refresh_token(settings, refresh_token).await {
         Ok(answer) => answer,
-        Err(connect_error) => return old_token_if_unexpired(token, &connect_error),
+        Err(connect_error) => return old_token_if_unexpired(old_token, &connect_error),
     };
     let reply = match answer {
         Ok(reply) => reply,
@@ -62,14 +65,15 @@ pub(crate) async fn current_token(
             SavedLogin { token: None, refresh_token: None, ..saved }.save()?;
             return Err(status.into());
         }
-        Err(status) => return old_token_if_unexpired(token, &status.into()),
+        Err(status) => return old_token_if_unexpired(old_token, &status.into()),
     };
 
-    // The new refresh token replaces the previous one, even if the reply has no new token.
+    // The old refresh token is used up, so the new one must be saved even if the reply reports a
+    // problem instead of an access token.
     saved.refresh_token = Some(reply.refresh_token);
     if reply.token.is_empty() {
         saved.save()?;
-        return old_token_if_unexpired(token, &Failure::other(reply.problem));
+        return old_token_if_unexpired(old_token, &Failure::other(reply.problem));
     }
 
     saved.token = Some(reply.token.clone());

@@ -10,14 +10,15 @@ use crate::failure::{CommandOutcome, Result};
 use crate::output::OutputFormat;
 use crate::settings::ClientSettings;
 
-/// Backs up the control plane that runs on this machine to `file`. If `renewed` is true, the backup
-/// gets a new recovery key instead of that of the previous backup.
+/// Backs up the control plane that runs on this machine to `file`. The backup can be decrypted only
+/// with a recovery key. If `renews_key` is true, it gets a new key instead of the previous
+/// backup's.
 #[cfg(feature = "control-plane")]
 pub(crate) async fn create(
     settings: &ClientSettings,
     config: &ControlPlaneFile,
     file: &Path,
-    renewed: bool,
+    renews_key: bool,
 ) -> Result<CommandOutcome> {
     use writ_control_plane::backup::{BackupWriter, record_backup, store_recovery_public_key};
     use writ_proto::v1;
@@ -26,7 +27,7 @@ pub(crate) async fn create(
 
     crate::setup::layout::check_may_write(&config.data_dir)?;
     check_parent_exists(file)?;
-    let mut backup = BackupWriter::begin(file, &config.data_dir, renewed).map_err(to_failure)?;
+    let mut backup = BackupWriter::begin(file, &config.data_dir, renews_key).map_err(to_failure)?;
 
     // Instead of logging in, the command proves that it can read this machine's keys.
     let proof = writ_control_plane::sign_backup_proof(&config.data_dir, super::startup::now())
@@ -41,10 +42,13 @@ pub(crate) async fn create(
         backup.append_events(events).map_err(to_failure)?;
         last_event = end;
     }
+
+    // `finish` returns a recovery key only if it is new, and the user must then be shown it.
     let new_key = backup.finish(writ_model::EventSeq(last_event)).map_err(to_failure)?;
     print_backup_result(settings.format, file, last_event, new_key.as_ref());
 
-    // The key is stored only after it has been shown, or nobody could decrypt later backups.
+    // Later backups are encrypted with the stored public key. It is stored only after the user has
+    // seen the recovery key, because otherwise nobody could decrypt them.
     if let Some(key) = new_key {
         store_recovery_public_key(&config.data_dir, &key).map_err(to_failure)?;
     }

@@ -104,6 +104,9 @@ fn env_variables() -> impl Iterator<Item = (String, String)> {
 
 /// Parses the TOML `text` of a configuration file. Each of the environment `variables` that names
 /// an option overrides it. The error is a message for the user.
+///
+/// A variable has no type: `1` could be a number, a string or a list of one item. Only
+/// deserializing shows which type the option needs, so these readings are tried in turn.
 fn parse<T: ConfigFile>(
     text: &str,
     variables: impl Iterator<Item = (String, String)>,
@@ -111,7 +114,8 @@ fn parse<T: ConfigFile>(
     let mut table: toml::Table =
         toml::from_str(text).map_err(|error| describe_syntax_error(text, &error))?;
 
-    // A variable's text can be read as several TOML types. Start with the first reading of each.
+    // Put the first reading of each variable into the table, and keep the other readings for
+    // retries.
     let mut untried_readings = Vec::new();
     for (variable, value) in variables {
         let Some(option) = option_for_variable::<T>(&variable)? else { continue };
@@ -122,7 +126,8 @@ fn parse<T: ConfigFile>(
         untried_readings.push((option, readings));
     }
 
-    // While an overridden option has the wrong type, retry with the variable's next reading.
+    // If an overridden option has the wrong type, retry with its next reading. Each retry uses up a
+    // reading, so the loop ends.
     loop {
         let problem = match T::from_table(table.clone()) {
             Ok(config) => return Ok(config),

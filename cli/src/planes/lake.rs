@@ -113,11 +113,14 @@ pub(super) async fn start(file: LakeFile) -> Result<RunningPlane> {
     )))
 }
 
-/// Runs a lake, as a standby and as the writer, until it receives a shutdown signal.
+/// Runs a lake (the audit log's server) until it receives a shutdown signal. Of the lakes that
+/// share a storage bucket, only one is the writer. The others wait as standbys until they are
+/// promoted.
 pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
     let query_nice = file.query_nice;
     let config = config_from_file(file)?;
 
+    // `None` means that the signal arrived while this lake was still a standby.
     let started = start_when_writer(&config, || lake_ports(query_nice)).await?;
     let Some(StartedWriter { running, was_standby }) = started else {
         return Ok(CommandOutcome::Done);
@@ -128,12 +131,15 @@ pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
     let stop_result = tokio::select! {
         signal = wait_for_stop_signal() => signal,
         error = running.wait_superseded() => {
-            // A replaced writer restarts as a standby. A promoted lake restarts too, because the
+            // Another lake has written to the bucket. If that lake is now the writer, this one
+            // restarts to become a standby. A lake that was promoted restarts too, because the
             // conflict may be only the former writer's last commit, arriving late.
             let was_replaced = matches!(error, StoreError::NotTheWriter(_));
             if was_standby || was_replaced {
                 tracing::warn!(%error, "restarting the lake");
                 running.abort().await;
+
+                // `reexec_self` replaces this process, and returns only if that fails.
                 return Err(reexec_self());
             }
             Err(Failure::other(error.to_string()))
@@ -151,14 +157,16 @@ struct StartedWriter {
     was_standby: bool,
 }
 
-/// Starts the lake as the writer. While another lake is the writer, waits as a standby for a
-/// promotion. Returns `None` if a shutdown signal arrives during that wait.
+/// Starts the lake (the audit log's server) as the only writer of its storage bucket. While another
+/// lake is the writer, this one follows it as a standby, and tries again once it is promoted.
+///
+/// Returns `None` if a shutdown signal arrives while it is a standby.
 async fn start_when_writer(
     config: &LakeConfig,
     make_ports: impl Fn() -> LakePorts,
 ) -> Result<Option<StartedWriter>> {
-    // After a promotion, the standby's lock is kept until the lake has started, because
-    // `writ lake promote` waits for that lock.
+    // A standby holds a file lock, and `writ lake promote` takes its release to mean that the
+    // promotion is over. The lock is therefore kept here until the lake has started.
     let mut standby_lock = None;
     loop {
         let writer = match app::start(config.clone(), make_ports()).await {
@@ -173,6 +181,8 @@ async fn start_when_writer(
             writer,
             "this lake is a standby; to make it the writer, run `writ lake promote` on this machine"
         );
+
+        // If the start after a promotion has failed, release the old lock before following again.
         drop(standby_lock.take());
         sd_notify::notify_ready();
 
@@ -221,7 +231,8 @@ pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Resul
     Ok(CommandOutcome::Done)
 }
 
-/// Waits until the standby has become the writer. A stop signal or a timeout withdraws the request.
+/// Waits until the standby lake on this machine, which was asked at `started` to take over, has
+/// become the writer of the audit log. A stop signal or a timeout withdraws the request.
 async fn wait_for_promotion(
     control: &StandbyControl,
     file: &LakeFile,
@@ -231,10 +242,13 @@ async fn wait_for_promotion(
     let stop_signal = wait_for_stop_signal();
     tokio::pin!(stop_signal);
 
+    // `is_running` is true while the process is a standby, or is promoted but not yet serving.
     while control.is_running().map_err(lake_failure)? {
+        // Waiting for the signal with a timeout is also the pause between two checks.
         let is_interrupted =
             tokio::time::timeout(PROMOTION_POLL_INTERVAL, &mut stop_signal).await.is_ok();
-        // The timeout applies only until the promotion is in the bucket.
+        // Once the promotion is recorded in the storage bucket, it is no longer pending, and the
+        // remaining work may take any time.
         let is_overdue = || control.is_promotion_pending() && started.elapsed() > PROMOTION_TIMEOUT;
         if is_interrupted || is_overdue() {
             control.clear_request();
@@ -244,7 +258,7 @@ async fn wait_for_promotion(
         }
     }
 
-    // The standby also ends if its process exits.
+    // The process also stops being a standby by exiting, so check that it now serves.
     if !is_serving(file).await {
         return Err(Failure::other(format!("{name} has stopped; its log says why")));
     }
@@ -340,7 +354,8 @@ fn parse_optional<T: std::str::FromStr<Err: ToString>>(text: Option<&String>) ->
         .transpose()
 }
 
-/// Counts the matching records, and erases their SQL text and values if `--yes` was given.
+/// Runs `writ lake erase`, which removes the SQL text and values from the audit records that match
+/// a filter. Without `--yes`, it only counts those records. Returns `No` if there are none.
 pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Result<CommandOutcome> {
     let reason = &erase.reason;
     let is_confirmed = erase.yes;
@@ -364,7 +379,9 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
     let counts = eraser.counts();
 
     let old_versions = if is_confirmed {
-        // A versioned bucket may still hold the erased text in old versions of its objects.
+        // A versioned bucket may still hold the erased text in old versions of its objects. The
+        // function that lists them is obtained first, and called after the erasure. Its failure is
+        // only reported, because the erasure has succeeded by then.
         let find_old_versions = eraser.remaining_versions_finder();
         let on_erased = |done, total| progress.report("erased up to record", done, total);
         tokio::task::block_in_place(|| eraser.erase(reason, &on_erased)).map_err(|error| {

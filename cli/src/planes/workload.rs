@@ -61,8 +61,8 @@ pub(super) async fn fetch_join_token(
     with_retries(async || exchange_for_join_token(&cluster, token_file).await).await
 }
 
-/// Joins the cluster if this control plane node is a new pod, unless it is the one that creates the
-/// cluster.
+/// On Kubernetes, makes a control-plane pod that has no data yet join the existing cluster. Does
+/// nothing outside Kubernetes, if the pod has data, or if it is the one that creates the cluster.
 #[cfg(feature = "control-plane")]
 pub(super) async fn join_cluster(config: &ControlPlaneFile) -> Result<()> {
     let Some(options) = &config.kubernetes else { return Ok(()) };
@@ -71,8 +71,9 @@ pub(super) async fn join_cluster(config: &ControlPlaneFile) -> Result<()> {
         None => false,
     };
 
-    // C3: if the CA exists, so does the cluster. A first node that lost its disk must not create a
-    // second one.
+    // The configured first node creates the cluster, but it must not create a second one after
+    // losing its disk (C3). The CA file exists only once a cluster does, so the node joins like any
+    // other unless that file is certainly absent.
     let creates_cluster = is_first_node && options.ca_file.try_exists().is_ok_and(|exists| !exists);
     if creates_cluster || writ_control_plane::has_cluster_data(&config.data_dir) {
         return Ok(());

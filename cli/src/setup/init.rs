@@ -43,16 +43,20 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
     Ok(CommandOutcome::Done)
 }
 
-/// Sets up a new control plane on this machine, with a lake and an edge if `args` names no plane.
+/// Runs `writ init`, which sets up a new control plane on this machine. If `args` names no plane
+/// (kind of server), it also sets up a lake (audit server) and an edge (proxy) here.
+///
 /// Saves and returns the login of the first administrator.
 async fn create_cluster(args: &InitArgs) -> Result<SavedLogin> {
     let is_all_planes = args.plane.is_none();
     let other_planes: &[Plane] = if is_all_planes { &[Plane::Lake, Plane::Edge] } else { &[] };
 
-    // Prepare the configuration files before anything is created. The option `shares_host` lets an
-    // edge or a lake enroll with the control plane's host name.
+    // Prepare and check all configuration files before anything is created.
     let host = machine::public_host_name(&args.machine)?;
     let credentials = machine::ask_for_credentials(&args.machine, is_all_planes)?;
+
+    // An edge or a lake on this machine has the control plane's host name, and may enroll with it
+    // only if `shares_host` is set. The text without that option is kept for the end of the setup.
     let (mut config, shares_host) = control_plane_config(&host, args)?;
     let text_without_sharing = config.text.clone();
     if shares_host {
@@ -76,7 +80,8 @@ async fn create_cluster(args: &InitArgs) -> Result<SavedLogin> {
     running.shutdown().await;
     let login = enrollment_result?;
 
-    // C6: this machine's edge and lake have enrolled. No later node may take its name.
+    // This machine's edge and lake have enrolled, so `shares_host` is removed again. Otherwise a
+    // later node could enroll with the control plane's host name (C6).
     if is_all_planes {
         std::fs::write(&path, text_without_sharing).map_err(|error| file_error(&path, error))?;
     }

@@ -92,9 +92,11 @@ fn default_node_name(plane: Plane, host: &str) -> String {
     }
 }
 
-/// Writes a claimed plane's configuration and enrolls it. Returns the node's name or number.
+/// Writes the configuration file of a new node, and enrolls the node in the cluster with the join
+/// `token`. `setup` must already have reserved its data directory. Returns the node's name, or its
+/// number if it belongs to the control plane.
 ///
-/// Using the token is the last step, so that it stays valid if an earlier one fails.
+/// The token works only once, so it is used last. It stays valid if an earlier step fails.
 pub(super) async fn write_config_and_enroll(
     setup: &mut PendingSetup,
     mut config: NewConfig,
@@ -114,7 +116,8 @@ pub(super) async fn write_config_and_enroll(
     config.set_options_from_join_token(token, &name);
     let config_file = setup.write_config(&config)?;
 
-    // A control plane node joins as a voter. An edge or a lake enrolls for a certificate.
+    // A control-plane node joins the Raft cluster as a member. An edge (proxy) or a lake (audit
+    // server) instead exchanges the token for a certificate, below.
     let kind = match plane {
         Plane::ControlPlane => return join_control_plane(&config_file, token, &ca_pem).await,
         Plane::Edge => v1::NodeKind::Edge,

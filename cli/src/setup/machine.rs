@@ -92,13 +92,15 @@ fn directory_entries(directory: &Path) -> Vec<PathBuf> {
 }
 
 impl PendingSetup {
-    /// Checks that the plane can run here, and reserves its data directory.
+    /// Checks that the server described by `config` can be set up on this machine, and creates its
+    /// data directory. The directory is recorded in `self`, so that a failed setup can be undone.
     pub(super) fn claim_data_dir(&mut self, config: &NewConfig) -> Result<()> {
         let name = config.plane.name();
         let config_file = layout::config_file(name);
         let data_dir = layout::data_dir(name);
 
-        // An earlier setup is never overwritten. The format file alone does not count as one.
+        // An earlier setup is never overwritten. A directory that holds only the file with its
+        // format version has no data, so it may be used.
         let entries = directory_entries(&data_dir);
         if !entries.is_empty() {
             check_format(&data_dir, DirectoryKind::Server)?;

@@ -39,10 +39,12 @@ pub(crate) async fn run(settings: &ClientSettings, args: McpArgs) -> Result<Comm
     std::process::exit(0)
 }
 
-/// Returns the delegation token that this process was given, or else one for the logged-in person.
+/// Returns a token for a delegation, which lets an agent act for a person within set terms. If this
+/// process was given such a token, it is used. Otherwise the delegation is for the logged-in
+/// person.
 ///
-/// A client restarts its servers often. The delegation is saved, so that its handles, its budget and
-/// what it has read carry over.
+/// An MCP client restarts its servers often. The token is therefore saved and reused, so that the
+/// delegation's handles, its budget and what it has read carry over.
 async fn reuse_or_issue_delegation_token(
     settings: &ClientSettings,
     args: &McpArgs,
@@ -54,7 +56,8 @@ async fn reuse_or_issue_delegation_token(
         return Ok(session_token);
     }
 
-    // A saved delegation is reused only for the same control plane, person and terms.
+    // A saved token may be reused only for the same control plane, person and terms, so its file is
+    // named after a hash of those.
     let request = delegation_request(&args.purpose, args.valid_ms, &args.terms);
     let url = settings.control_plane_url()?;
     let encoded_request = request.encode_to_vec();
@@ -75,6 +78,7 @@ async fn reuse_or_issue_delegation_token(
         }
     }
 
+    // There is no usable saved token, so we start a new delegation.
     if args.url.is_none() {
         // Fail now if there is no MCP server, because nothing would use the delegation.
         let mut admin = client::connect(settings).await?;

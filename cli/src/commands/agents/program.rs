@@ -24,7 +24,10 @@ use crate::settings::ClientSettings;
 /// The time that a program has to exit by itself before each signal.
 const STOP_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
 
-/// Starts the delegation, runs the program, and exits with the program's status.
+/// Runs a program as an agent of the logged-in person, and exits with the program's status.
+///
+/// The program gets a token for a new delegation, which lets it act for that person for a limited
+/// time. The delegation ends when the program does, unless `--keep` is given.
 pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<CommandOutcome> {
     // Reject an invalid address before the delegation starts.
     if let Some(edge) = &args.edge {
@@ -40,7 +43,8 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
     let duration = format_duration(args.valid_ms);
     print_note(&format!("{agent} acts for {person} in {environment} for {duration} ({id})"));
 
-    // Most programs show no notices, so this process prints the program's approval requests.
+    // If a statement is held for approval, the program is told in a SQL notice, which most programs
+    // do not show. So we print this delegation's requests while the program runs.
     let delegation_id = id.clone();
     let _announcer = announce::spawn_approval_announcer(settings, move |request| {
         request.delegation == delegation_id
@@ -127,12 +131,14 @@ pub(crate) async fn supervise_child_process(
     let mut process = Command::new(program);
     remove_inherited_credentials(&mut process);
 
-    // The terminal sends Ctrl-C to the program as well.
+    // The terminal sends Ctrl-C to the program as well. We ignore it, so that we are still running
+    // when the program exits.
     let _interrupt = platform::ignore_interrupts()?;
     let mut signals = platform::stop_signals()?;
     let mut child = process.args(arguments).envs(variables).spawn()?;
 
-    // Pass the signals that follow `stop`, and those that this process receives, to the program.
+    // Two sources send signals to the program: `escalation` yields the terminate and kill signals
+    // once `stop` has completed, and `signals` yields those that this process receives.
     let mut escalation = std::pin::pin!(escalating_signals(stop).fuse());
     loop {
         let signal = tokio::select! {

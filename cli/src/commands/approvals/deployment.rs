@@ -25,7 +25,9 @@ pub(super) fn deployment_json(approval: &v1::Approval) -> Option<Value> {
     }))
 }
 
-/// Returns the details of a deployment, as pairs of a title and a text.
+/// Returns the details that `writ approvals show` prints for a deployment, as pairs of a title and
+/// a text. A deployment is a request to run a command, such as a migration tool, under one
+/// approval. Returns nothing for any other kind of request.
 pub(super) async fn detail_lines(
     settings: &ClientSettings,
     lake: Option<String>,
@@ -34,7 +36,8 @@ pub(super) async fn detail_lines(
     let Some(request) = &approval.request else { return Vec::new() };
     let Some(deployment) = request.deployment() else { return Vec::new() };
 
-    // These lines describe the request. The warnings are broken into lines after a sentence.
+    // These lines describe the request. The two warnings are fixed texts, which get line breaks
+    // between their sentences. The command, commit and plan are only what the requester claims.
     let mut lines = vec![("Access", ACCESS_WARNING.replace(". ", ".\n"))];
     lines.extend(deployment.terms());
     lines.extend([

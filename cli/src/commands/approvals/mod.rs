@@ -150,11 +150,13 @@ async fn show(
         OutputFormat::Table => deployment::detail_lines(settings, lake.clone(), &approval).await,
         OutputFormat::Json => Vec::new(),
     };
-    let users = impact::fetch_recent_table_users(settings, lake, &request).await;
+    // To show who a change would affect, ask the lake who recently used the tables that it writes.
+    let table_users = impact::fetch_recent_table_users(settings, lake, &request).await;
 
+    // `row` is the object that is printed. In the table format, the details are added to it.
     let mut row = approval_row(approval, now_micros());
-    row["impact"] = impact::impact_json(&request, &users);
-    details.extend(impact::impact_lines(&request, &users));
+    row["impact"] = impact::impact_json(&request, &table_users);
+    details.extend(impact::impact_lines(&request, &table_users));
     if let Some(change) = &request.config {
         details.extend(config_change_sections(&row, change));
     }
@@ -441,25 +443,31 @@ enum StreamEnd {
     TokenExpired { pending: HashMap<String, v1::Approval> },
 }
 
-/// Prints the changes that one stream delivers. Skips a request if `already_printed` has it in the
-/// same state.
+/// Opens one stream of changes to approval requests, and prints each change until the stream ends.
+/// Returns why it ended, so that the caller can open another.
+///
+/// `already_printed` has the requests that the previous stream left pending, by ID.
 async fn watch_one_stream(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     mut already_printed: HashMap<String, v1::Approval>,
 ) -> Result<StreamEnd> {
+    // If the token expires, these requests become the next call's `already_printed`.
     let mut pending = HashMap::new();
     let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
     while let Some(change) = changes.next().await {
         let approval = match change {
             Ok(approval) => approval,
-            // A stream ends with its token, which lasts only minutes with single sign-on.
+            // The control plane ends the stream when the login token expires. With single sign-on
+            // that takes only minutes, so it is not treated as an error.
             Err(status) if status.code() == tonic::Code::Unauthenticated => {
                 return Ok(StreamEnd::TokenExpired { pending });
             }
             Err(status) => return Err(status.into()),
         };
 
+        // A new stream may repeat a request that the user has seen, so a request is printed only if
+        // it is new or has changed.
         let printed_version = already_printed.remove(&approval.id);
         if printed_version.as_ref() != Some(&approval) {
             print_approval_update(settings, approval.clone());

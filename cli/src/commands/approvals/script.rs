@@ -89,8 +89,10 @@ pub(super) async fn run_approved(
     run_if_granted(settings, &approval, edge, &database.unwrap_or_default()).await
 }
 
-/// Runs the script of `approval` through an edge, and prints the results. If the request is not
-/// granted, prints its status instead.
+/// Runs the SQL script that `approval` was requested for, and prints each statement's result. The
+/// script runs through `edge` (a Writ proxy), or else through the fastest one.
+///
+/// Returns `No` if the request is not granted, and an error if the script does not succeed.
 async fn run_if_granted(
     settings: &ClientSettings,
     approval: &v1::Approval,
@@ -99,7 +101,7 @@ async fn run_if_granted(
 ) -> Result<CommandOutcome> {
     let id = &approval.id;
     let request = approval.request.clone().unwrap_or_default();
-    let terms = request
+    let script_options = request
         .script()
         .ok_or_else(|| Failure::usage(format!("{id} is not a request for a script")))?;
     if approval.status() != v1::ApprovalStatus::Granted {
@@ -109,19 +111,21 @@ async fn run_if_granted(
 
     let script = v1::QueryScript {
         sql: request.statement_text,
-        is_transaction: terms.is_transaction,
+        is_transaction: script_options.is_transaction,
         approval: id.clone(),
     };
 
     // A table prints each step as it arrives. JSON output collects the steps for the end.
     let mut steps = Vec::new();
     let mut on_step = |step: v1::ScriptStep| match settings.format {
-        OutputFormat::Table => print_step(&step, terms.statements),
+        OutputFormat::Table => print_step(&step, script_options.statements),
         OutputFormat::Json => steps.push(step_json(step)),
     };
-    let last_update = send_script(settings, edge, database, &script, &mut on_step).await?;
+    let final_update = send_script(settings, edge, database, &script, &mut on_step).await?;
 
-    let (status, text) = describe_script_end(id, last_update);
+    // The edge's final update says how the script ended. A failure's text is returned as the error,
+    // so the table format prints only the text of a success.
+    let (status, text) = describe_script_end(id, final_update);
     let has_succeeded = status == "succeeded";
     if settings.format == OutputFormat::Json {
         print_json(&json!({ "id": id, "status": status, "outcome": text, "statements": steps }));
@@ -161,7 +165,11 @@ fn describe_script_end(id: &str, last_update: Option<Update>) -> (&'static str, 
     }
 }
 
-/// Sends a script to an edge. Returns the last update, or `None` if the connection ended before it.
+/// Sends a SQL script to `edge` (a Writ proxy), or else to the fastest one, and calls `on_step` for
+/// each step that the edge reports.
+///
+/// Returns the update that ends the exchange, such as an error or the ID of a new approval request.
+/// Returns `None` if the connection ends, or an update cannot be decoded, before that one arrives.
 async fn send_script(
     settings: &ClientSettings,
     edge: Option<&str>,
@@ -190,17 +198,17 @@ async fn send_script(
             Ok(message) => message,
             Err(error) if error.as_db_error().is_some() => return Err(to_failure(error)),
             // Any error that the edge did not send means that the connection has ended.
-            Err(_) => break,
+            Err(_) => return Ok(None),
         };
         let SimpleQueryMessage::Row(row) = message else { continue };
 
         let update_hex = row.try_get(0).map_err(to_failure)?.unwrap_or_default();
         let update_bytes = hex::decode(update_hex).unwrap_or_default();
-        let Ok(decoded) = v1::QueryUpdate::decode(update_bytes.as_slice()) else { break };
+        let Ok(decoded) = v1::QueryUpdate::decode(update_bytes.as_slice()) else { return Ok(None) };
         match decoded.update {
             Some(Update::Step(step)) => on_step(step),
             Some(Update::Session(_)) => {}
-            // Any other update ends the script.
+            // Only steps and session details are intermediate. Any other update is the final one.
             last_update => return Ok(last_update),
         }
     }

@@ -141,8 +141,9 @@ impl OwnRequest {
     }
 }
 
-/// Runs `writ migrate`: requests a deployment, waits for its approval, and then runs the user's
-/// migration tool with the approved access.
+/// Runs `writ migrate`. It requests a deployment, which is one approved run of the user's migration
+/// tool with the access of the database's owner. After the approval, it runs the tool through an
+/// edge (a Writ proxy), and exits with the tool's status.
 pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result<CommandOutcome> {
     let deployment = deployment_from_args(args)?;
 
@@ -152,7 +153,8 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     let edge = edge_for_engine(args.edge.as_deref(), engine);
     let reference = qualified_name(&entry.environment, &entry.name);
 
-    // Check the edge first, so that nobody is asked to approve a run that cannot connect.
+    // Nobody should be asked to approve a run that cannot connect. These calls only check that the
+    // given address is valid, or that an edge can be found.
     if let Some(edge) = edge {
         split_edge_address(edge)?;
     } else {
@@ -166,14 +168,15 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
         "writ: approved; the command has the owner's access to {reference} for up to {duration}"
     ));
 
-    // A failure is returned only after the deployment has been ended.
+    // The deployment must be ended whatever happens, so errors are kept in `tool_status` and
+    // returned only after `finish_deployment`.
     let route = EdgeRoute::for_deployment(settings, &reference, engine, edge, token).await;
-    let (status, used_edge) = match route {
+    let (tool_status, used_edge) = match route {
         Ok(route) => run_tool_through_edge(&mut own_request, route, args).await,
         Err(failure) => (Err(failure), None),
     };
-    finish_deployment(&mut own_request, &describe_tool_outcome(&status), used_edge).await;
-    exit_with_status(settings, status?).await
+    finish_deployment(&mut own_request, &describe_tool_outcome(&tool_status), used_edge).await;
+    exit_with_status(settings, tool_status?).await
 }
 
 /// Requests the approval of `deployment` in the database `entry`, and prints the pending request.
@@ -296,8 +299,11 @@ fn print_deployment_report(report: &DeploymentReport) {
     }
 }
 
-/// Runs the user's command against a local port that forwards to `route`. Sets `was_used` if the
-/// command logs in to that port.
+/// Runs the user's migration command against a local port that forwards to the database through
+/// `route`, and returns the command's exit status. Sets `was_used` if the command logs in there.
+///
+/// `own_request` is the deployment, that is, the approved and time-limited access for this run. If
+/// it ends early, the command is stopped.
 async fn run_migration_tool(
     own_request: &mut OwnRequest,
     route: Arc<EdgeRoute>,
@@ -311,7 +317,8 @@ async fn run_migration_tool(
     let connector = engines::commands_for(route.engine).connect;
     let variables = connector.migration_variables(&route.database, port, &password);
 
-    // Tell the user about the command's statements that wait for an approval of their own.
+    // A statement of the command can still be held for a separate approval. Such a request has the
+    // deployment's ID in its `delegation` field, and is printed for the user.
     let deployment_id = own_request.id.clone();
     let _announcer = announce::spawn_approval_announcer(&route.settings, move |request| {
         request.delegation == deployment_id
@@ -322,7 +329,8 @@ async fn run_migration_tool(
     let server = tokio::spawn(local_port::serve(listener, route, access));
     let _server_guard = AbortOnDropHandle::new(server);
 
-    // The lease is renewed while the command runs. If the deployment ends, the command is stopped.
+    // The deployment lasts only while its lease is renewed. `deployment_ended` renews it, and
+    // completes when the deployment is over, which makes the supervisor stop the command.
     let mut end_reason = None;
     let deployment_ended = async {
         let duration = Duration::from_millis(args.duration_ms);

@@ -60,7 +60,10 @@ fn export_query(from: u64, to: u64, start_index: u64, dormancy_start: Moment) ->
     )
 }
 
-/// Converts a row of the export query to a record.
+/// Converts a row that was exported from the lake (the audit log's server) to a record.
+///
+/// Every row has the record's index and its leaf hash in the log's Merkle tree. The content is
+/// complete, redacted, or absent if the export needs only the hash.
 fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
     let index = parse_u64(row, "lake_index")?;
     let leaf_hex = required_column_text(row, "leaf")?;
@@ -73,13 +76,13 @@ fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
         return Ok(StoredRecord { index, leaf, bytes: Some(bytes) });
     }
 
-    // A row that has no payload either contributes only its leaf hash.
+    // With neither `record` nor `payload`, the row has no content.
     let Some(payload) = optional_column("payload") else {
         return Ok(StoredRecord { index, leaf, bytes: None });
     };
 
-    // The lake redacts events that contain database addresses. Rebuild the redacted event from
-    // its columns.
+    // The lake withholds the original bytes of a control-plane event that contains database
+    // addresses, and returns a redacted payload. The record is rebuilt from the separate columns.
     let event = ControlEvent {
         event_seq: parse_u64(row, "event_seq")?,
         kind: required_column_text(row, "event_kind")?.to_owned(),
@@ -143,10 +146,15 @@ impl EvidenceReader {
         Ok(())
     }
 
-    /// Returns the first note with a quorum that covers `records`, or `None` if the witnesses do
-    /// not provide one in time.
+    /// Waits until enough witnesses have cosigned a checkpoint that covers at least `records`
+    /// records. A checkpoint is a signed hash of the audit log, and witnesses are independent
+    /// servers that confirm it.
+    ///
+    /// Returns the cosigned checkpoint, which is called a note. Returns `None` if there are no
+    /// witnesses, if they are all failing, or after a timeout.
     async fn wait_for_cosignatures(&self, records: u64) -> Result<Option<CheckpointNote>> {
-        // Notes of an earlier origin are from before the lake was restored.
+        // The origin is the log's name in a note. Notes with an earlier origin date from before the
+        // lake was restored, so only the origin that the witnesses now follow is accepted.
         let is_current = "origin IN (SELECT origin FROM witnessed_checkpoints WHERE tree_size IN (SELECT tree_size FROM witnesses))";
         let condition = format!(
             "WHERE has_quorum AND tree_size >= {records} AND {is_current} ORDER BY tree_size LIMIT 1"
@@ -166,7 +174,8 @@ impl EvidenceReader {
                 return Ok(None);
             };
 
-            // Give up early if every witness has missed more than one round in a row.
+            // `failures` counts the rounds that a witness has missed in a row. If even the best
+            // witness has missed more than one, waiting for the timeout is pointless.
             let are_all_failing = fewest_failures > 1;
             if are_all_failing || started.elapsed() > COSIGNATURE_TIMEOUT {
                 print_note(
@@ -191,25 +200,30 @@ impl EvidenceReader {
         Ok(Anchor::from_checkpoint(&signed.content, &signed.key))
     }
 
-    /// Returns the checkpoints that enclose the period, and the subtree roots of removed records.
+    /// Returns the two checkpoints (signed Merkle roots of the audit log) that enclose `period`. An
+    /// export contains the records between them.
+    ///
+    /// Also returns the hashes that stand in for the oldest records if retention has deleted those.
+    /// A verifier needs them to recompute the roots.
     pub(super) async fn enclosing_checkpoints(
         &self,
         period: &Period,
     ) -> Result<(CheckpointRange, MerkleFrontier)> {
         self.wait_for_checkpoint(period.period_end).await?;
 
-        // Retention may have removed the oldest records. Its proof has their subtree roots.
+        // When retention deletes the oldest records, it leaves a proof with their subtree hashes.
         let retention_proof = self.lake.fetch_retention_proof().await?;
-        let removed = match &retention_proof {
+        let removed_prefix = match &retention_proof {
             Some(proof) => MerkleFrontier::from_bytes(&proof.frontier)
                 .map_err(|_| invalid_column_error("proof"))?,
             None => MerkleFrontier::default(),
         };
 
-        let mut first = self.checkpoint_before(period, removed.size()).await?;
+        let mut first = self.checkpoint_before(period, removed_prefix.size()).await?;
         let (mut last, key_text) = self.checkpoint_after(period).await?;
 
-        // If the witnesses cosign a checkpoint, the pack ends with that one instead.
+        // Witnesses are independent servers that cosign checkpoints. A cosigned checkpoint is
+        // stronger evidence, so one that covers at least the same records replaces `last`.
         let cosigned = self.wait_for_cosignatures(last.content.tree_size).await?;
         if let Some(note) = &cosigned {
             let same_tree = format!("WHERE tree_size = {} AND root = '{}'", note.size, note.root);
@@ -221,7 +235,8 @@ impl EvidenceReader {
             last = checkpoint;
         }
 
-        // The checkpoints were read without the last record of each source, so add those.
+        // A checkpoint also has `heads`, the last record of each source. The queries above do not
+        // return those, so they are fetched separately.
         let proof = retention_proof.as_ref();
         last.content.heads = self.lake.fetch_source_heads(last.content.tree_size, proof).await?;
         if let Some(first) = &mut first {
@@ -233,16 +248,20 @@ impl EvidenceReader {
             Some(text) => Some(text.parse().map_err(|_| invalid_column_error("public_key"))?),
             None => None,
         };
-        Ok((CheckpointRange { first, last, key, cosigned }, removed))
+        Ok((CheckpointRange { first, last, key, cosigned }, removed_prefix))
     }
 
-    /// Returns the last checkpoint before the period, or `None` if the lake started later. Fails
-    /// if retention, which has removed `removed_count` records, has left no such checkpoint.
+    /// Returns the last checkpoint (a signed hash of the audit log) before `period`, or `None` if
+    /// the log started later.
+    ///
+    /// Retention has deleted the first `removed_count` records. An export can start only at a
+    /// checkpoint after which every record remains, so this fails if there is no such checkpoint.
     async fn checkpoint_before(
         &self,
         period: &Period,
         removed_count: u64,
     ) -> Result<Option<SignedCheckpoint>> {
+        // Clocks can differ, so the checkpoint must precede the period by a margin.
         let cutoff = period.period_start.plus_micros(-CLOCK_SKEW_MARGIN_US);
         let is_retained = format!("tree_size >= {removed_count}");
         let latest_before =
@@ -284,9 +303,13 @@ impl EvidenceReader {
         newest.ok_or_else(|| Failure::other("the lake has no records"))
     }
 
-    /// Writes a pack with all records between the checkpoints and the earlier records that the
-    /// tests need. `removed` has the subtree roots of the records that retention has removed. A
-    /// verifier will be able to compute the Merkle root at each tree size in `borders`.
+    /// Writes an evidence pack, a directory that an auditor can verify offline, into `staging`. It
+    /// has all audit records between `checkpoints`, and the earlier ones that the compliance tests
+    /// need.
+    ///
+    /// `removed` has the Merkle hashes that stand in for the records that retention has deleted.
+    /// `borders` lists further log sizes at which a verifier must be able to compute the Merkle
+    /// root.
     pub(super) async fn write_pack(
         &self,
         options: &ExportOptions,
@@ -295,16 +318,20 @@ impl EvidenceReader {
         borders: BTreeSet<u64>,
         staging: &StagingDirectory,
     ) -> Result<Evidence> {
-        let failed = |error: writ_evidence::pack::PackError| Failure::other(error.to_string());
+        let to_failure = |error: writ_evidence::pack::PackError| Failure::other(error.to_string());
         let create = Box::new(|name: &str| staging.create_file(name));
-        let mut pack = PackWriter::new(options, checkpoints, borders, create).map_err(failed)?;
-        pack.add_retired_subtree_roots(removed).map_err(failed)?;
+        let mut pack =
+            PackWriter::new(options, checkpoints, borders, create).map_err(to_failure)?;
+        pack.add_retired_subtree_roots(removed).map_err(to_failure)?;
 
         let start_index = checkpoints.start_index();
         let end_index = checkpoints.end_index();
+
+        // The test for dormant accounts also needs the sessions since this time.
         let dormancy_start = options.dormancy_window_start();
 
-        // Read the retained records in batches.
+        // The Merkle root depends on every record, so reading starts at the oldest one that
+        // remains. Before `start_index`, the query returns only the hash of most records.
         let mut from = removed.size();
         let mut last_progress_note = Instant::now();
         while from < end_index {
@@ -312,7 +339,7 @@ impl EvidenceReader {
             let query = export_query(from, to, start_index, dormancy_start);
             let add_row = |row: &SimpleQueryRow| {
                 let record = record_from_row(row)?;
-                pack.push(record).map_err(failed)
+                pack.push(record).map_err(to_failure)
             };
             self.lake.for_each_row(&query, add_row).await?;
             from = to;
@@ -323,6 +350,6 @@ impl EvidenceReader {
             }
         }
 
-        pack.finish().map_err(failed)
+        pack.finish().map_err(to_failure)
     }
 }

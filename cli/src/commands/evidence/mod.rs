@@ -163,13 +163,20 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
     Ok(options)
 }
 
-/// Exports the evidence pack for a period. The output directory appears only if the export
-/// completes.
+/// Exports an evidence pack: a directory with a period's audit records and compliance reports,
+/// which an auditor can verify offline. The directory appears only if the export completes.
+///
+/// Returns `No` if the exported records have integrity errors.
 async fn export(settings: &ClientSettings, export: &args::Export) -> Result<CommandOutcome> {
     let now = Moment::from_micros(now_micros());
     let mut options = export_options_from_args(export, now)?;
+
+    // An anchor identifies an earlier state of the log that the auditor has kept. The pack must let
+    // the auditor recompute the log's hash at the size of each one.
     let anchors = parse_anchors(&export.anchor)?;
     let anchor_sizes = anchors.iter().map(|anchor| anchor.records).collect();
+
+    // The pack is written to a temporary directory, and moved into place at the end.
     let staging = StagingDirectory::for_destination(&export.out)?;
 
     let period = &options.settings;
@@ -177,7 +184,8 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
     let lake = lake::EvidenceReader::connect(settings, &export.lake, &purpose).await?;
     let (checkpoints, removed) = lake.enclosing_checkpoints(period).await?;
 
-    // The preparer defaults to the user who is connected to the lake.
+    // The report names the person who prepared it. The default is the user who is connected to the
+    // lake (the audit log's server).
     if options.preparer.is_none() {
         options.preparer = lake.current_user().await?;
         if options.first_invalid_option().is_some() {
@@ -189,7 +197,8 @@ async fn export(settings: &ClientSettings, export: &args::Export) -> Result<Comm
     let evidence =
         lake.write_pack(&options, &checkpoints, &removed, anchor_sizes, &staging).await?;
 
-    // Each of the preparer's responses must answer at least one item of the report.
+    // The preparer can attach responses to the exceptions that the tests find. A response that
+    // matches none is a mistake, so it fails the export.
     for (response, _test, items) in evidence.answered_items() {
         if items.is_empty() {
             return Err(Failure::usage(format!(
@@ -274,8 +283,9 @@ fn verify(
     Ok(if is_intact { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
-/// Describes what a successful verification proved, and what it did not. `has_key` is true if the
-/// user provided the lake's public key.
+/// Describes what the successful verification of an evidence pack (an export of the audit log)
+/// proved, and what it did not. `has_key` is true if the user provided the public key of the lake,
+/// the server that signs the log.
 fn describe_verification(
     evidence: &Evidence,
     report: &VerificationReport,
@@ -302,7 +312,8 @@ fn describe_verification(
         ));
     }
 
-    // The report lists witnesses only if the pack's cosignatures were checked against a policy.
+    // Witnesses are independent servers that cosign the log. `report.cosigned` is set only if their
+    // signatures were checked, which needs a policy file that lists the trusted ones.
     let cosignature_status = if let Some(tree) = &report.cosigned {
         format!("Cosigned by {}.", describe_cosigners(tree))
     } else if evidence.checkpoints.cosigned.is_some() {
@@ -312,7 +323,7 @@ fn describe_verification(
     };
     lines.push(cosignature_status);
 
-    // A witness policy also provides a trusted key.
+    // Signatures prove little unless the key comes from the user, directly or in that policy file.
     let key_status = if has_key || report.cosigned.is_some() {
         "The signatures match the key that you provided."
     } else if evidence.checkpoints.key.is_some() {

@@ -80,7 +80,10 @@ fn entry_with_limited_roles(
     entry
 }
 
-/// Sets up `roles` with `script`, and makes the edges use them.
+/// Creates the limited database roles `roles` by running `script`, and then changes the
+/// registration `entry` of the database `name` so that the edges (Writ's proxies) use them.
+///
+/// A limited role can read only unmasked columns, so that the database enforces masking too.
 pub(super) async fn apply_script(
     settings: &ClientSettings,
     entry: v1::Database,
@@ -89,7 +92,8 @@ pub(super) async fn apply_script(
     script: &SetupScript,
     options: SetupOptions,
 ) -> Result<()> {
-    // Only administrators receive the user name of an entry.
+    // The control plane hides the user name from everybody but administrators, so an empty one
+    // means that the caller is not an administrator.
     if entry.username.is_empty() {
         return Err(Failure::other("only an administrator can set up a database's roles"));
     }
@@ -99,11 +103,12 @@ pub(super) async fn apply_script(
         )));
     }
 
-    let (password_dir, prefix) = choose_password_dir(&entry, options.credentials_dir)?;
-    let new_entry = entry_with_limited_roles(entry, roles, &prefix);
+    let (password_dir, password_path_prefix) =
+        choose_password_dir(&entry, options.credentials_dir)?;
+    let new_entry = entry_with_limited_roles(entry, roles, &password_path_prefix);
     create_roles(&new_entry, password_dir, script, options.administrator).await?;
 
-    // The roles exist now, so the edges can switch to them.
+    // The roles exist now, so the edges can switch to them. `AddDatabase` replaces the old entry.
     let mut admin = client::connect(settings).await?;
     let command = Command::AddDatabase(v1::AddDatabase { database: Some(new_entry.clone()) });
     let reply = client::submit(&mut admin, command).await?;
@@ -161,8 +166,11 @@ fn main_password_dir(entry: &v1::Database) -> Option<&Path> {
     Path::new(file).parent().filter(|parent| parent.is_absolute())
 }
 
-/// Runs `script` over a direct connection to the database, and creates missing password files in
-/// `dir`. `administrator` has the name and the password variable of the role that runs the script.
+/// Runs `script`, which creates the limited (restricted and writer) roles of the database `entry`,
+/// over a direct connection. Each of those roles gets a password file in `dir` unless it has one.
+///
+/// `administrator` is the role that runs the script, given as its name and the environment variable
+/// that holds its password.
 async fn create_roles(
     entry: &v1::Database,
     dir: PathBuf,
@@ -177,7 +185,7 @@ async fn create_roles(
     let created_files = create_missing_password_files(&dir, &logins)?;
 
     // Without a named administrator, the script runs as the edge's main login.
-    let admin = match administrator {
+    let database_as_admin = match administrator {
         Some((username, variable)) => {
             let credential = CredentialRef::Variable(variable);
             database.with_login(&LimitedLogin { username, credential })
@@ -187,14 +195,15 @@ async fn create_roles(
     let credentials = open_credential_sources(dir)?;
 
     let hardener = engines::commands_for(database.engine).harden;
-    let setup = RoleSetup { script, admin: &admin, credentials: &credentials, logins: &logins };
+    let setup =
+        RoleSetup { script, admin: &database_as_admin, credentials: &credentials, logins: &logins };
     hardener.run_script(&setup).await.map_err(|error| match error {
         RoleSetupError::NotPermitted(reason) => {
             let privileges = hardener.required_privileges();
             Failure::other(format!(
                 "{} may not set up the roles: {reason}. Name a role that may {privileges}: \
                  WRIT_CREDENTIAL_ADMIN=PASSWORD writ databases harden {} --apply --admin-username ROLE --admin-password-variable WRIT_CREDENTIAL_ADMIN",
-                admin.username, database.name
+                database_as_admin.username, database.name
             ))
         }
         RoleSetupError::Failed(reason) => {

@@ -17,8 +17,11 @@ use crate::output::{OutputFormat, print_note};
 use crate::settings::ClientSettings;
 use crate::{client, engines};
 
-/// Chooses the name and the credential of the restricted role and of the writer role. The options
-/// in `given` take precedence over the database's current `entry`.
+/// Chooses the name and the password source of a database's two limited roles: the restricted role,
+/// which reads only unmasked columns, and the writer role, which can also change rows.
+///
+/// `given` has the command-line options of the two roles, in that order. They take precedence over
+/// the database's current registration, `entry`.
 fn resolve_limited_roles(
     entry: &v1::Database,
     given: [LoginOptions; 2],
@@ -31,7 +34,7 @@ fn resolve_limited_roles(
 
     let mut roles = Vec::new();
     for (kind, suffix, options, current_login) in logins {
-        // A role that is not named anywhere gets a name based on the database's.
+        // The name comes from the option, or else from the current login, or else is generated.
         let is_named = options.username.is_some() || current_login.is_some();
         let name = match (options.username, current_login) {
             (Some(given_name), _) => given_name,
@@ -44,7 +47,8 @@ fn resolve_limited_roles(
             )));
         }
 
-        // The current credential applies only if the role keeps its name.
+        // A role with a new name is a different role. It does not inherit the current login's
+        // password, and no edge uses it yet.
         let kept_login = current_login.filter(|login| login.username == name);
         let kept_credential = kept_login.and_then(|login| login.credential.clone());
         let credential = options.credential.or(kept_credential);
@@ -56,8 +60,10 @@ fn resolve_limited_roles(
     Ok(roles)
 }
 
-/// Runs `writ databases harden`. It prints the script that sets up a database's limited roles.
-/// With `--apply` it runs the script, and with `--check` it only checks the roles.
+/// Runs `writ databases harden`, which prints a SQL script that creates a database's limited roles.
+/// Those roles cannot read masked columns, so the database enforces masking too.
+///
+/// With `--apply` it runs the script, and with `--check` it only checks the existing roles.
 pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<CommandOutcome> {
     let HardenArgs {
         name,
@@ -70,7 +76,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
         admin_password_variable,
     } = args;
 
-    // Only administrators receive an entry's login roles.
+    // The roles default to those in the database's registration, which only administrators can see.
     let mut admin = client::connect(settings).await?;
     let entry = client::find_database(&mut admin, &name).await?;
     let roles = resolve_limited_roles(&entry, LoginOptions::from_args(login))?;

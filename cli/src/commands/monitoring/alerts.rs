@@ -30,8 +30,9 @@ pub(crate) async fn run(
             for &number in &numbers {
                 let alert = fetch(&mut client, number).await?;
 
-                // No session is ended and nobody is disabled for an alert that the caller then
-                // cannot close.
+                // `contain` ends the alert's sessions or disables its subject. That must not happen
+                // for an alert that the caller cannot close, so it is skipped, and `close_alert`
+                // below reports the reason.
                 let is_open = alert.closed_by.is_empty();
                 let can_close = is_open && alert.why_caller_cannot_close.is_empty();
                 if wants_containment && can_close {

@@ -94,7 +94,9 @@ async fn submit(settings: &ClientSettings, request: v1::SetDetectionsRequest) ->
     client::finish_change(settings, submitted).await
 }
 
-/// Replaces all added detection rules with the `.sql` files in `directory`, and prints the changes.
+/// Replaces all custom detection rules with the `.sql` files in `directory`, and prints the
+/// changes. A detection rule is a query on the audit log that raises alerts. Built-in rules stay,
+/// unless a file has the same name.
 async fn apply(settings: &ClientSettings, directory: &Path) -> Result<()> {
     let files = read_rule_directory(directory)?;
     let old_rules = fetch_rules(settings).await?.detections;

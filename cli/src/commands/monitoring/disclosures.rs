@@ -55,7 +55,10 @@ fn lake_failure(LakeError(error): LakeError) -> Failure {
     Failure::other(error)
 }
 
-/// Runs `writ audit disclosed`, which finds the statements that returned the given values.
+/// Runs `writ audit disclosed`, which finds the SQL statements whose results contained the given
+/// sensitive values. The lake (the audit log's server) indexes such values by their digests.
+///
+/// The report separates the statements that certainly returned a value from those that may have.
 pub(crate) async fn find_disclosed(
     settings: &ClientSettings,
     args: DisclosedArgs,
@@ -67,7 +70,8 @@ pub(crate) async fn find_disclosed(
         values.push(value);
     }
 
-    // The control plane records the search, and returns the values' digests in each environment.
+    // The control plane records the search itself. It also computes the digests of the values,
+    // separately for each environment.
     let request = v1::DisclosureSearchRequest { values, ..Default::default() };
     let since = args.since.as_deref();
     let search = StartedSearch::start(settings, request, since, &args.search).await?;
@@ -98,7 +102,9 @@ pub(crate) async fn find_disclosed(
     Ok(CommandOutcome::Done)
 }
 
-/// Runs `writ audit exposure`, which reports the indexed values that a principal saw unmasked.
+/// Runs `writ audit exposure`, which reports how many sensitive values a principal (a user or a
+/// service) saw unmasked. It queries an index in the lake (the audit log's server), which covers
+/// the columns with selected tags, such as `pii.email`.
 pub(crate) async fn find_exposure(
     settings: &ClientSettings,
     args: ExposureArgs,
@@ -118,7 +124,8 @@ pub(crate) async fn find_exposure(
         return Ok(CommandOutcome::Done);
     }
 
-    // The first table has the totals for each tag.
+    // The first table has the totals for each tag. Some statements may have returned any row, so
+    // they are counted separately.
     let mut rows = Vec::new();
     for exposure in &report.tags {
         let possibly_all_rows = match exposure.possible_statements {

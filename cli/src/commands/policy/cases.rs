@@ -83,15 +83,16 @@ struct CaseContext {
 }
 
 impl CaseContext {
-    /// Builds the context in which policy decides this case for `actor`. Fails with a message if
-    /// the case describes a context that the actor cannot have.
+    /// Builds the circumstances of this test case's statement that a policy can depend on, such as
+    /// the time and the client's address. Fails with a message if they are impossible for `actor`.
     fn to_request_context(&self, actor: &Actor) -> std::result::Result<RequestContext, String> {
         let time_text = self.time.as_deref().unwrap_or(DEFAULT_TIME);
         let time = OffsetDateTime::parse(time_text, &Rfc3339)
             .map_err(|_| format!("invalid time {time_text}; write it as {DEFAULT_TIME}"))?;
         let unix_seconds = time.unix_timestamp();
 
-        // Only an agent has a delegation.
+        // An agent (a program that acts for a person) works under a delegation, which tracks what
+        // it has read so far. Other actors have none, so they cannot use `has_read`.
         let delegation = default_agent_delegation(actor);
         let is_agent = delegation.is_some();
         let channel = if is_agent { self.agent_channel()? } else { self.user_channel()? };
@@ -188,7 +189,10 @@ struct CaseResult {
     failure: Option<String>,
 }
 
-/// Runs each case in the test file at `path` against the snapshot of the file's database.
+/// Runs each case of the policy test file at `path`, and returns whether it passed. A case names a
+/// principal, a SQL statement and the decision that it expects from `policies`.
+///
+/// No database is contacted. The schema comes from the one of `snapshots` that the file names.
 fn run_test_file(
     path: &Path,
     policies: &Policies,
@@ -200,7 +204,8 @@ fn run_test_file(
     let database = SnapshotDatabase::new(snapshot);
     let principals = merge_principals(snapshot, test_file.principals);
 
-    // Cases with the same principal and context share their masks, which are evaluated once.
+    // Which columns are masked depends only on the principal and the context, so cases that agree
+    // in both share one cache entry.
     let mut mask_cache: HashMap<(PrincipalId, CaseContext), SessionMasks> = HashMap::new();
     let mut run_case = |case: &PolicyCase| {
         let id = &case.principal;
@@ -215,6 +220,7 @@ fn run_test_file(
         case.check_expectation(&actual)
     };
 
+    // An error from `run_case` fails only that case, and the remaining cases still run.
     let mut results = Vec::new();
     for case in &test_file.cases {
         let name = match &case.name {

@@ -66,8 +66,11 @@ impl SnapshotDatabase {
         Self { entry: snapshot.database.clone().into(), catalog }
     }
 
-    /// Decides `sql` as the first statement of a session. Calls with the same actor and context
-    /// can share `mask_cache`.
+    /// Simulates the policy decision on `sql` as the first statement of a session of `actor`.
+    /// Returns the decision, and the columns that the statement reads in masked form.
+    ///
+    /// `mask_cache` keeps the session's masks (which columns are hidden, and how) after the first
+    /// call. Only calls with the same actor and context may share it.
     pub(super) fn explain(
         &self,
         policies: &Policies,
@@ -85,8 +88,11 @@ impl SnapshotDatabase {
             }
         };
 
+        // Evaluating the masks can itself end in a denial, so `decide` receives either result.
         let masks_or_denial = &*mask_cache.get_or_insert_with(|| self.catalog.masks(&session));
         let outcome = self.catalog.decide(&session, masks_or_denial, sql);
+
+        // After such a denial, or if the statement reads no masked value, there is nothing to list.
         let masks = match masks_or_denial {
             Ok(masks) if outcome.reads_masked_values => masks,
             _ => return ExplainedStatement { outcome, masked: Vec::new() },
@@ -196,25 +202,29 @@ fn explanation_json(explained: &ExplainedStatement) -> Value {
         return value;
     }
 
-    // For a held statement, list who must approve it, in order.
-    if let Verdict::Hold(terms) = &decision.verdict {
+    // A held statement waits for approval, so list who must give it, in order. `confirm` means that
+    // the statement is an agent's, and that the person it acts for must agree first.
+    if let Verdict::Hold(requirements) = &decision.verdict {
         let mut approvers = Vec::new();
-        if terms.confirm {
+        if requirements.confirm {
             approvers.push("the agent's person".to_owned());
         }
-        let steps = ApprovalStep::describe_all(&terms.steps());
+        let steps = ApprovalStep::describe_all(&requirements.steps());
         if !steps.is_empty() {
             approvers.push(steps);
         }
         value["approvers"] = json!(approvers.join(", then "));
 
-        if !terms.ticket_patterns.is_empty() {
-            value["ticket"] = json!(terms.ticket_patterns.join(" and "));
+        if !requirements.ticket_patterns.is_empty() {
+            value["ticket"] = json!(requirements.ticket_patterns.join(" and "));
         }
     }
 
     let limits = &decision.limits;
     value["limits"] = json!(describe_limits(limits));
+
+    // A budget limits how much a principal may read. Except for the budget of one delegation, it
+    // depends on earlier statements, which this simulation cannot know.
     let depends_on_usage =
         limits.budgets.iter().any(|budget| budget.span != BudgetWindow::Delegation);
     if depends_on_usage {

@@ -30,13 +30,15 @@ pub(super) async fn fetch_identities(
     Ok((principals.collect::<Result<_>>()?, groups))
 }
 
-/// Returns all databases. Only administrators receive their role mappings.
+/// Returns the attributes that policies can refer to, for each database that the caller can see.
+/// The `roles` of a profile are filled in only if the caller is an administrator.
 pub(super) async fn fetch_databases(admin: &mut AdminClient) -> Result<Vec<DatabaseProfile>> {
     let v1::ListEnvironmentsReply { databases: fleet_databases, environments, .. } =
         admin.list_environments(v1::Empty {}).await?.into_inner();
     let visible_databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
 
-    // The fleet's list lacks connection details, so an entry of the second list replaces it.
+    // Two calls list databases. The entries of `list_environments` lack connection details, so an
+    // entry of `list_databases` with the same name replaces them.
     let mut by_name: BTreeMap<String, v1::Database> = BTreeMap::new();
     for entry in fleet_databases.into_iter().chain(visible_databases) {
         let name = qualified_name(&entry.environment, &entry.name);

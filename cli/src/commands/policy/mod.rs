@@ -59,7 +59,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Checks that the policy files at `paths` compile, and that the names in them exist. With
+/// Checks that the policy files at `paths` compile together with the built-in rules, and that the
+/// groups, tables and tags that they name exist. Returns `No` if there is a problem. With
 /// `allow_unknown`, an unknown name is only a warning.
 async fn check(
     settings: &ClientSettings,
@@ -78,13 +79,15 @@ async fn check(
 
     // Names are looked up only in files that compile. A failed lookup is only a warning.
     let snapshots = snapshot::load_from_directories(paths)?;
-    let mut names_checked = problems.is_empty();
-    if names_checked {
-        match find_unknown_names(settings, &snapshots, &files).await {
+    let files_compile = problems.is_empty();
+    let mut names_checked = false;
+    if files_compile {
+        let lookup = find_unknown_names(settings, &snapshots, &files).await;
+        names_checked = lookup.is_ok();
+        match lookup {
             Ok(unknown_names) if allow_unknown => warnings.extend(unknown_names),
             Ok(unknown_names) => problems.extend(add_unknown_names_hint(unknown_names)),
             Err(failure) => {
-                names_checked = false;
                 warnings.push(format!(
                     "the names of groups, tables and tags were not checked: {failure}; log in as an administrator, or run `writ policy snapshot`"
                 ));
@@ -205,8 +208,11 @@ async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<
     )
 }
 
-/// Replaces the policy set in force with `files`. Unless `replaces` is empty, it must be the
-/// digest of the set in force.
+/// Replaces the policies in force with `files`, and handles the approval if the change needs a
+/// second administrator.
+///
+/// `replaces` guards against a concurrent change: unless it is empty, it must be the digest of the
+/// policies in force.
 async fn submit_policy_set(
     settings: &ClientSettings,
     admin: &mut AdminClient,
@@ -224,17 +230,20 @@ async fn submit_policy_set(
         v1::Command { command: Some(Command::ApplyPolicies(apply)) }
     };
 
-    // A plan takes time to make and only an approver needs it, so the first attempt has none.
-    let status = match admin.submit(command_with_plan("")).await {
+    // A plan tells the approver how the new policies would change the decisions on recent
+    // statements. It is slow to make, so the first attempt goes without one.
+    let refusal = match admin.submit(command_with_plan("")).await {
         Ok(reply) => return Ok(reply.into_inner()),
-        Err(status) => status,
+        Err(refusal) => refusal,
     };
 
-    let plan = match client::pending_approval_id(&status) {
+    // If the refusal asks for an approval, it carries a request ID. Any other refusal is an error.
+    let plan = match client::pending_approval_id(&refusal) {
         // An empty ID means that the control plane needs a plan for a new approval request.
         Some("") => plan::plan_text_for_approver(settings, &approval.lake, files).await,
+        // The approval request exists already, so no plan is needed.
         Some(_existing_request) => String::new(),
-        None => return Err(status.into()),
+        None => return Err(refusal.into()),
     };
 
     client::submit_with_approval(admin, approval.wait, async |admin| {

@@ -197,7 +197,11 @@ pub(super) async fn find_unknown_names_online(
     Ok(known_names.unknown_name_messages(files))
 }
 
-/// Adds the names in the schema of `database`, if it may define one that is still unknown.
+/// Adds the column, tag, view and function names of `database` to `known_names`, so that misspelled
+/// names in the policy `files` can be reported.
+///
+/// Each of the two sources costs a request, so it is fetched only if the files still refer to an
+/// unknown name that this database could define.
 async fn add_schema_names_if_needed(
     settings: &ClientSettings,
     admin: &mut AdminClient,
@@ -206,6 +210,8 @@ async fn add_schema_names_if_needed(
     known_names: &mut KnownNames,
 ) -> Result<()> {
     let name = database.name.as_str();
+
+    // The classifications list the database's columns and their tags.
     let classified_kinds = [Kind::ColumnOfAnyDatabase, Kind::Tag, Kind::TagPattern];
     let unknown = known_names.unknown_references(files);
     if may_define_any(name, &unknown, &classified_kinds) {
@@ -213,7 +219,8 @@ async fn add_schema_names_if_needed(
         known_names.add_database(database, &classifications);
     }
 
-    // Only an edge knows views and functions, so they need its catalog.
+    // Views and functions are only in the catalog, which must be fetched from an edge (a Writ
+    // proxy). If that fails, their names stay unknown.
     let still_unknown = known_names.unknown_references(files);
     if may_define_any(name, &still_unknown, &[Kind::ColumnOfAnyDatabase]) {
         match installation::fetch_catalog(settings, database).await {

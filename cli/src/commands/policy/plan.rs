@@ -64,8 +64,9 @@ pub(crate) async fn plan_text_for_approver(
     text
 }
 
-/// Decides the statements of the last `period` again under the policy in `files`, and reports how
-/// the decisions would change.
+/// Shows what a policy change would do. It reads the statements of the last `period` from the lake
+/// (the audit log's server), decides them again under the policy in `files`, and reports the
+/// decisions that differ.
 async fn replay_traffic(
     settings: &ClientSettings,
     lake: &LakeAddress,
@@ -89,7 +90,8 @@ async fn replay_traffic(
         TrafficReplayer::new(history, since, databases, proposal, writ_engines::server_activity)
             .ok_or_else(|| Failure::other("the policy in force does not compile; upgrade writ"))?;
 
-    // The lake groups the statements that differ in nothing that the policies read.
+    // Statements that agree in every attribute that the policies read get the same decision. The
+    // lake therefore returns them as groups, and each group is replayed once.
     let columns = replayer.context_columns();
     let traffic = traffic::load(settings, lake, period, TrafficScope::Everyone, columns).await?;
     let group_count = traffic.groups.len();

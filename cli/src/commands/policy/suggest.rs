@@ -166,8 +166,11 @@ fn observe_mode_statements(
     groups.filter_map(|group| Some((group, &traffic.facts_for_group(group)?.0)))
 }
 
-/// Returns rules that permit the statements that observe mode let through. `holds` has the IDs of
-/// the hold rules from which a rule may exempt a statement.
+/// Returns the policy rules that a service needs to keep working after observe mode. In that mode,
+/// statements that policy would have stopped are recorded and run anyway.
+///
+/// A hold rule makes a statement wait for approval. `holds` has the IDs of those from which the
+/// service may be exempted.
 fn suggest_rules(
     traffic: &RecordedTraffic,
     holds: &BTreeSet<String>,
@@ -209,7 +212,11 @@ fn creates_schema(traffic: &RecordedTraffic, group: &StatementGroup) -> bool {
     facts.kinds.contains(&StatementKind::Create) && facts.ddl.kinds.contains("schema")
 }
 
-/// Returns the permissions that the statements of `group` need to run outside observe mode.
+/// Returns the permissions that a group of similar statements needs to run outside observe mode,
+/// which lets a service run statements that policy would have stopped.
+///
+/// A hold rule makes a statement wait for approval. `holds` has the IDs of those from which an
+/// exemption may be suggested.
 fn needed_permissions(
     group: &StatementGroup,
     facts: &StatementFacts,
@@ -217,7 +224,8 @@ fn needed_permissions(
 ) -> Vec<SuggestedPermission> {
     let mut permissions = Vec::new();
 
-    // A statement that would have been refused needs permission for each user function it calls.
+    // Writ cannot see what a user-defined function does (it is "opaque"), so it refuses the call
+    // unless a rule permits that function.
     if group.rules().any(|rule| rule == OBSERVED_REFUSAL_RULE) {
         let database = group.inputs.database.as_str();
         for (schema, name) in facts.opaque.iter().filter_map(user_function_name) {
@@ -278,15 +286,18 @@ fn write_templates_for_holds(
     Ok(templates.len() as u64)
 }
 
-/// Returns the name and the YAML text of a template for the statements of `group`, or `None` if
-/// no template can cover them.
+/// Suggests a template for a group of similar statements that `service` ran. A template is a
+/// statement with parameters that is approved once, and then runs without further approval.
+///
+/// Returns its name and its YAML file, or `None` if no template can cover the statements.
 fn suggest_template(
     group: &StatementGroup,
     facts: &StatementFacts,
     databases: &[DatabaseProfile],
     service: &PrincipalId,
 ) -> Option<(String, String)> {
-    // The statement must be fully analyzed, and must not define, alter or drop an object.
+    // A template cannot cover a statement with unknown ("opaque") effects, or one that defines,
+    // alters or drops an object.
     if !facts.opaque.is_empty() || !facts.defines.is_empty() {
         return None;
     }
@@ -298,10 +309,11 @@ fn suggest_template(
         return None;
     }
 
-    // The second example is used only if it differs from the first in nothing but its values.
-    let key = syntax.key(first_example)?;
+    // The parameters are derived from the examples. `syntax.key` ignores a statement's values, so
+    // the second example is used only if it differs from the first in nothing else.
+    let first_shape = syntax.key(first_example)?;
     let mut examples = vec![first_example.as_str()];
-    if syntax.key(second_example) == Some(key) {
+    if syntax.key(second_example) == Some(first_shape) {
         examples.push(second_example.as_str());
     }
     let (sql, parameters) = syntax.suggest(&examples)?;
@@ -325,7 +337,9 @@ fn suggest_template(
     Some((name, text))
 }
 
-/// Runs `writ policy suggest`, which prints rules that permit what a service did in observe mode.
+/// Runs `writ policy suggest`. In observe mode, a service may run statements that policy would have
+/// refused, or held for approval. This reads those statements from the audit log, and prints the
+/// rules that would permit them afterwards.
 pub(super) async fn run(
     settings: &ClientSettings,
     arguments: &SuggestArgs,
@@ -335,8 +349,9 @@ pub(super) async fn run(
     let active_files = files::fetch_active(&mut admin).await?;
     let active_policies = files::compile(&active_files)?;
 
-    // Collect the holds from which a suggested rule may exempt the service. The hold on stored
-    // code is left out, because an exemption from it gives the rights of the database's owner.
+    // Collect the hold rules from which the service may be exempted. `pack.hold-code` holds
+    // statements that store functions or triggers. It is left out, because an exemption from it
+    // would give the rights of the database's owner.
     let mut holds = BTreeSet::new();
     for rule in active_policies.rule_summaries(&[]) {
         if rule.effect == "hold" && rule.id.as_str() != "pack.hold-code" {

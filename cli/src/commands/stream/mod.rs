@@ -54,8 +54,10 @@ fn save_cursor(path: &Path, place: LakePosition) -> Result<()> {
     })
 }
 
-/// Streams until SIGINT or SIGTERM. Errors at startup end the command; later failures are retried
-/// indefinitely.
+/// Sends each statement that the lake (the audit log's server) records to a SIEM, until SIGINT or
+/// SIGTERM. A cursor file keeps the position between runs.
+///
+/// Errors at startup end the command. Later failures are retried indefinitely.
 pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Result<CommandOutcome> {
     let receiver = SiemReceiver::from_args(stream)?;
     let client = audit::connect_and_warn_if_restricted(settings, &stream.lake).await?;
@@ -72,7 +74,9 @@ pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Resul
         }
     };
 
-    // A cursor beyond the lake's end can be corrected only if it has an ingestion time.
+    // A position beyond the lake's end means that the lake has changed. With the time at which the
+    // position was saved, `stream_statements` can find where to resume. Without it, the user must
+    // start over.
     if let Some(newest_index) = newest_index
         && position.index > newest_index
         && position.ingested_by_us.is_none()
@@ -113,7 +117,8 @@ fn event_columns_query() -> String {
     )
 }
 
-/// Sends the statements after `position`, and advances `position` after each delivered batch.
+/// Reads the statements after `position` from the lake (the audit log's server), and sends them to
+/// `receiver`. After each delivered batch, it advances `position` and saves it in the cursor file.
 /// Returns only on a failure.
 async fn stream_statements(
     settings: &ClientSettings,
@@ -123,7 +128,8 @@ async fn stream_statements(
 ) -> Result<std::convert::Infallible> {
     let client = audit::connect_and_warn_if_restricted(settings, &stream.lake).await?;
 
-    // The cursor starts before `position` if the lake was restored from a copy.
+    // If the lake was restored from a copy, `LakeCursor::new` moves back to the first record that
+    // has changed. That corrected position is saved at once.
     let mut cursor = LakeCursor::new(event_columns_query(), *position, &client).await?;
     *position = cursor.last;
     save_cursor(&stream.cursor, *position)?;
@@ -140,7 +146,8 @@ async fn stream_statements(
                 print_note(&format!("{receiver} is accepting events"));
             }
 
-            // The position is saved only after delivery, so that a failure skips no event.
+            // The position is saved only after delivery, so that a failure skips no event. The
+            // cursor is already past all batches, so the index comes from this batch.
             let index = last_lake_index(batch).unwrap_or(position.index);
             *position = LakePosition { index, ..cursor.last };
             save_cursor(&stream.cursor, *position)?;

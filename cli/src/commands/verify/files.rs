@@ -85,8 +85,11 @@ impl StoredLake {
             .map_err(to_failure)
     }
 
-    /// Verifies a temporary copy of the bucket. Also returns the kind of tampering that the
-    /// verification could not exclude, if there is one.
+    /// Verifies the audit log in an object storage bucket by downloading it to a temporary
+    /// directory. `key` checks the signatures, and the report has the Merkle root at each of
+    /// `tree_sizes`.
+    ///
+    /// The second result names a kind of tampering that could not be checked for, if there is one.
     fn verify_bucket(
         &self,
         bucket: &Bucket,
@@ -110,8 +113,9 @@ impl StoredLake {
         let mut report = self.verify_directory(copy.path(), key, tree_sizes)?;
         report.findings.extend(unsigned_objects);
 
-        // Only the bucket's versions reveal objects that were deleted or overwritten.
-        let not_excluded = match bucket.find_hidden_objects() {
+        // The copy cannot show that an object was deleted or overwritten. Only the bucket's version
+        // history can, so without that history such tampering remains possible.
+        let unchecked_tampering = match bucket.find_hidden_objects() {
             Ok(Some(hidden_objects)) => {
                 report.findings.extend(hidden_objects);
                 return Ok((report, None));
@@ -122,7 +126,7 @@ impl StoredLake {
                 format!("delete markers, because the versions could not be listed: {error}")
             }
         };
-        Ok((report, Some(not_excluded)))
+        Ok((report, Some(unchecked_tampering)))
     }
 }
 
@@ -146,8 +150,11 @@ impl LakeSource for StoredLake {
         }
     }
 
+    /// Verifies the audit log's files, in a directory or a bucket, against the signing `key`. The
+    /// result has the Merkle root at each of `tree_sizes`, for the caller to compare with its own.
     async fn verify(&self, key: PublicKey, tree_sizes: BTreeSet<u64>) -> Result<VerifiedLake> {
-        // For a bucket, there can be a kind of tampering that the verification cannot exclude.
+        // `not_excluded` names tampering that could not be checked for. This happens if a bucket's
+        // version history is unavailable.
         let sizes = Vec::from_iter(tree_sizes);
         let (report, not_excluded) = match &self.location {
             LakeLocation::Directory(dir) => (self.verify_directory(dir, key, &sizes)?, None),

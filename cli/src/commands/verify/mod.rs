@@ -151,20 +151,25 @@ pub(crate) fn read_public_key(path: &Path) -> Result<PublicKey> {
     text.parse().map_err(|error| file_error(path, error))
 }
 
-/// Verifies the lake's records, and compares them with the anchors and witnesses that `args` names.
+/// Verifies the hashes and signatures of the audit log in the lake `source`.
+///
+/// Whoever has the lake's key could sign a rewritten log, so the log is also compared with the
+/// outside evidence that `args` names. An anchor is an earlier hash of the log that an auditor has
+/// kept. A witness is an independent server that cosigns the log's hashes.
 async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<VerifiedLake> {
     let anchors = super::evidence::parse_anchors(&args.anchor)?;
-    let policy = args.witness_policy.as_deref().map(witnesses::read_policy).transpose()?;
+    let witness_policy = args.witness_policy.as_deref().map(witnesses::read_policy).transpose()?;
     let key = match &args.key {
         Some(path) => read_public_key(path)?,
         None => source.own_key().await?,
     };
-    let testimony = match &policy {
-        Some(policy) => Some(collect_testimony(source, policy, key, args).await?),
+    let testimony = match &witness_policy {
+        Some(witness_policy) => Some(collect_testimony(source, witness_policy, key, args).await?),
         None => None,
     };
 
-    // The verification computes the Merkle root at each size that a witness or an anchor names.
+    // Each witness and anchor vouches for the log's Merkle root at some size. The verification
+    // computes the roots at those sizes, so that they can be compared below.
     let witnessed_sizes = testimony.iter().flat_map(WitnessTestimony::tree_sizes);
     let anchored_sizes = anchors.iter().map(|anchor| anchor.records);
     let tree_sizes = witnessed_sizes.chain(anchored_sizes).collect();
@@ -177,10 +182,11 @@ async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<Ve
         lake.check_witnesses(testimony);
     }
 
-    // Only witnesses that were asked can exclude every rollback. Record what remains possible.
+    // Only a witness that is asked now knows the log's latest state, and so rules out every
+    // rollback. Otherwise the report says which tampering would have gone unnoticed.
     let has_anchor = !anchors.is_empty() || !args.checkpoint.is_empty();
-    let possible_tampering = match &policy {
-        Some(policy) if can_ask_witnesses(policy, args) => None,
+    let possible_tampering = match &witness_policy {
+        Some(witness_policy) if can_ask_witnesses(witness_policy, args) => None,
         Some(_) => Some(WITHOUT_ASKING),
         None if has_anchor => Some(WITH_ANCHOR_ONLY),
         None => Some(WITHOUT_WITNESSES),

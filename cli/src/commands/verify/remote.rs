@@ -43,6 +43,8 @@ impl LakeSource for RemoteLake {
         Ok(self.0.fetch_notes(&format!("WHERE {needed}")).await?)
     }
 
+    /// Verifies the audit log of a running lake by querying its records, and checks the signatures
+    /// against `key`. The result has the Merkle root at each of `tree_sizes`.
     async fn verify(&self, key: PublicKey, tree_sizes: BTreeSet<u64>) -> Result<VerifiedLake> {
         let Self(reader) = self;
         let progress = ProgressReporter::new();
@@ -61,7 +63,8 @@ impl LakeSource for RemoteLake {
             findings,
         } = reader.verify_records(key, tree_sizes, &on_progress).await?;
 
-        // The sealed count includes the records that retention has removed.
+        // `sealed` counts the records that the signed checkpoint covers, including those that
+        // retention has since `removed`.
         let records = sealed.saturating_sub(removed);
 
         // The report has a summary, then what could not be verified in full, then the findings.
@@ -98,6 +101,9 @@ impl LakeSource for RemoteLake {
             "erased": erased,
             "gaps": gaps,
         });
+
+        // The lake's files were not read, so the report names the tampering that this leaves
+        // possible.
         let not_excluded = vec![WITHOUT_FILES.to_owned()];
         Ok(VerifiedLake { id: lake, sealed, removed, roots, text, findings, not_excluded, json })
     }

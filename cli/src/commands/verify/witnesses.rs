@@ -49,8 +49,11 @@ pub(crate) fn describe_cosigners(tree: &CosignedTree) -> String {
     all.join(", ")
 }
 
-/// Asks each witness that has a URL to confirm one of the lake's notes as its latest, and adds the
-/// replies to `testimony`.
+/// Asks each witness that has a URL which checkpoint of the audit log it saw last, and adds the
+/// replies to `testimony`. This reveals a lake that was rolled back to an earlier state.
+///
+/// A witness is an independent server that cosigns checkpoints. A note is a checkpoint in the
+/// signed text form that witnesses accept.
 pub(super) async fn ask_all<'p>(
     policy: &'p WitnessPolicy,
     testimony: &mut WitnessTestimony<'p>,
@@ -64,8 +67,9 @@ pub(super) async fn ask_all<'p>(
             let Some(note) = testimony.next_question(witness).cloned() else { continue };
 
             calls.push(async move {
-                // A submission whose old size is the note's own size changes nothing. The witness
-                // cosigns the note again if it is its latest, and otherwise reports its size.
+                // The question is a submission of the note, with its own size as the previous size,
+                // which changes nothing. The witness cosigns the note again if it is its latest,
+                // and otherwise reports the size of the latest one.
                 let request = note.submission(note.size, &[]);
                 let response =
                     post_text(url, request, WitnessReply::TIMEOUT, WitnessReply::BYTES_MAX)

@@ -40,9 +40,11 @@ impl AgentConfigurator for MysqlEngine {
     }
 }
 
-/// Writes an option file into `dir`, and returns the variables that make MySQL clients use it.
+/// Writes `my.cnf` into `dir`, so that an agent's MySQL clients connect through an edge (Writ's
+/// proxy). Each database with an edge gets a group that `--defaults-group-suffix=_NAME` selects.
 ///
-/// Each database that has an edge gets a group for `--defaults-group-suffix=_NAME`.
+/// Returns the environment variables that make the clients use the file. There are none if no
+/// database has an edge.
 async fn write_option_file(
     login: &AgentLogin<'_>,
     databases: &[v1::Database],
@@ -71,7 +73,8 @@ async fn write_option_file(
         let address_options = format!("host={host}\nport={port}\nprotocol=tcp\n");
         options += &format!("[client_{name}]\n{address_options}");
 
-        // The first available database is also the default.
+        // The first available database is also the default. Only this branch sets `variables`, so
+        // it is empty until then.
         let is_first_available = variables.is_empty();
         if is_first_available {
             options += &format!("[client]\n{address_options}");

@@ -147,7 +147,10 @@ impl GreetedEdge {
         Ok((Self { address, plain }, greeting))
     }
 
-    /// Logs in with the route's token. Returns the TLS connection and the edge's OK packet.
+    /// Completes the MySQL login on a connection to an edge (Writ's proxy) that has sent its
+    /// greeting. The user is the route's principal, and the password is the route's token.
+    ///
+    /// Returns the TLS connection and the edge's OK packet.
     async fn log_in(
         mut self,
         route: &EdgeRoute,
@@ -156,7 +159,8 @@ impl GreetedEdge {
         request.capabilities |= capability::SSL;
         request.user = name_without_kind(&route.principal).to_owned();
         request.method = CACHING_SHA2_PASSWORD.to_owned();
-        // This response is a placeholder. The edge needs only to see that there is a password.
+        // This field normally holds a hash of the password. The edge needs the token itself and
+        // asks for it below, so a placeholder is enough to show that there is a password.
         request.response = vec![1; 32];
         let payload = request.encode();
 
@@ -186,7 +190,8 @@ impl GreetedEdge {
     }
 }
 
-/// Makes a call in a session of the logged-in principal, and returns the edge's answer.
+/// Sends `call` to an edge (Writ's proxy) in a new MySQL session of the logged-in user. The edge
+/// answers such a call itself, with a JSON document that is returned as `T`.
 pub(super) async fn call_edge<T: serde::de::DeserializeOwned>(
     settings: &ClientSettings,
     database: &str,
@@ -208,7 +213,8 @@ pub(super) async fn call_edge<T: serde::de::DeserializeOwned>(
     session.sequence = 0;
     session.write(&query_packet).await?;
 
-    // The cells of the result, joined in order, form one JSON document.
+    // The answer is a result set whose cells, joined in order, form the JSON document. `reader`
+    // tracks the position in the reply, and says what each packet is.
     let mut reader = ReplyReader::Result;
     let mut document = String::new();
     while reader != ReplyReader::Done {

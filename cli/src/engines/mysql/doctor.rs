@@ -15,6 +15,8 @@ use crate::settings::ClientSettings;
 
 #[tonic::async_trait(?Send)]
 impl DatabaseChecker for MysqlEngine {
+    /// Checks that an edge (Writ's proxy) has a port for a MySQL database, and that the accounts
+    /// with which edges log in have the right privileges. Adds the findings to `report`.
     async fn check_database(
         &self,
         report: &mut Report,
@@ -45,7 +47,8 @@ impl DatabaseChecker for MysqlEngine {
             report.warn(ROLE_CHECK, describe_problems(&reference, &main_problems), fix);
         }
 
-        // Masked sessions rely on the limited accounts, so a problem with those is a failure.
+        // Sessions in which columns are masked use limited accounts, so that MySQL protects those
+        // columns too. A faulty limited account is a failure, and a missing one is a warning.
         let check = LoginKind::Writer.as_str();
         let fix = format!("Run `writ databases harden {reference} --apply`.");
         if !limited_problems.is_empty() {

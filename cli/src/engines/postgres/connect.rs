@@ -102,8 +102,11 @@ fn psql_command(route: &EdgeRoute) -> Command {
     psql
 }
 
-/// Runs the startup exchange between a local client and the edge. Returns the connection to the
-/// edge, or `None` if the client has been refused.
+/// Handles the PostgreSQL login of a client on a local port that forwards to an edge (Writ's
+/// proxy). The client must give the port's local password. The edge gets the user's token instead.
+///
+/// Returns the connection to the edge, for the caller to relay, or `None` if the client has been
+/// refused.
 async fn run_startup_handshake(
     client: &mut TcpStream,
     route: &EdgeRoute,
@@ -118,6 +121,7 @@ async fn run_startup_handshake(
         return Ok(Some(edge));
     }
 
+    // Other users of this machine can reach the port too, so the connection's owner is checked.
     if !access.admits(client).await {
         let error = fatal_error_body("28000", OTHER_USER_MESSAGE);
         write_message(client, &[ERROR_TAG], &error).await?;
@@ -130,11 +134,16 @@ async fn run_startup_handshake(
     let edge_startup = rewrite_startup_packet(&startup, user, &route.database)?;
     write_message(&mut edge, NO_TAG, &edge_startup).await?;
 
+    // The edge's password request goes to the client. If the edge refuses the login instead, the
+    // client has already received its error.
     let edge_wants_password = relay_until_password_request(&mut edge, client).await?;
     if !edge_wants_password {
         return Ok(None);
     }
-    if !client_sends_password(client, &access.password).await? {
+
+    // The client's answer is checked here, and is not forwarded.
+    let is_password_correct = client_sends_password(client, &access.password).await?;
+    if !is_password_correct {
         let error = fatal_error_body("28P01", WRONG_PASSWORD_MESSAGE);
         write_message(client, &[ERROR_TAG], &error).await?;
         return Ok(None);

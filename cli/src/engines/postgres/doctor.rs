@@ -24,6 +24,11 @@ const UNREADABLE_TABLES_QUERY: &str = "\
 
 #[tonic::async_trait(?Send)]
 impl DatabaseChecker for PostgresEngine {
+    /// Checks the privileges of the roles with which `edge` (a Writ proxy) logs in to a PostgreSQL
+    /// database, and adds the findings to `report`.
+    ///
+    /// Besides the main role, a database should have two limited roles that cannot read masked
+    /// columns.
     async fn check_database(
         &self,
         report: &mut Report,

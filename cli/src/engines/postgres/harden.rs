@@ -153,8 +153,8 @@ fn problem_rows(roles: &[RoleState]) -> Vec<Value> {
     roles.iter().flat_map(of_role).collect()
 }
 
-/// Prints what is wrong with the limited `roles` of `database`. The outcome is `No` if there is
-/// any problem.
+/// Prints what is wrong with the limited `roles` of `database`, which should be able to read its
+/// unmasked columns and nothing else. Returns `No` if there is any problem.
 fn print_role_problems(
     settings: &ClientSettings,
     database: &str,
@@ -168,7 +168,8 @@ fn print_role_problems(
     );
     print_rows_wrapped(settings.format, &PROBLEM_COLUMNS, &problems, &message_if_empty);
 
-    // No privilege prevents a scan in index order, so these indexes are notes and not problems.
+    // An index on a masked column can reveal the order of its values. No privilege prevents a scan
+    // in index order, so such an index is a note and not a problem of the roles.
     if let Some(role) = roles.first() {
         for (index, column) in role.readable.ordering_indexes() {
             print_note(&format!(
