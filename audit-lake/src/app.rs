@@ -154,18 +154,21 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
         &tables,
     )?;
 
-    // The record of this start is queued now, ahead of any record that is ingested.
+    // The lake writes audit records of its own, beginning with one for this start. That record is
+    // queued now, ahead of any from other nodes. `startup_commit` waits for its commit.
     let clock = Arc::clone(&ports.clock);
     let rule = lake.retention().to_recorded_rule();
     let chain_end_file = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = LakeRecorder::new(lake.ingest(), &config.name, &chain_end_file, clock, rule);
     let startup_commit = recorder.record_startup().await;
 
+    // The follower keeps this node's configuration and certificate up to date.
     let follower = start_follower(node, identity, config_follower_ports(&ports.clock))?;
     let engine = lake.engine();
     let lake_state = lake.lake_state();
 
-    // Workers read the bucket, so only a lake that has one gives the registry its key.
+    // Workers are other machines that help with large queries. They read the lake's bucket, so
+    // without a bucket (a mirror) the registry gets no key and accepts none.
     let key_for_workers = lake.mirror().map(|_| lake.public_key());
     let workers =
         WorkerRegistry::new(key_for_workers, follower.config.clone(), config.worker_share_bytes);
@@ -258,8 +261,10 @@ struct SqlServerParts {
 }
 
 impl RunningLake {
-    /// Supervises the SQL process, if there is one, and sends the worker roster to whichever
-    /// process runs SQL.
+    /// Starts the tasks that keep the SQL engine's roster up to date. The roster lists the remote
+    /// workers that help with large queries, and the credentials to reach them.
+    ///
+    /// `supervisor` is present if SQL runs in a child process, and is then started too.
     fn supervise_sql_and_workers(
         &self,
         engine: &SqlEngine,

@@ -148,10 +148,13 @@ impl Eraser {
 
     /// Reads all records, and notes those that are erasable and the files that hold them. Fails if
     /// the lake is under a legal hold.
+    ///
+    /// A record is erasable if the filter selects it and it still has text or values. A legal hold
+    /// forbids all erasure, and is stated in the lake's retention records.
     fn scan_for_erasable(&mut self, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
         let LockedStorage { opened, .. } = &self.storage;
 
-        // Each retention record replaces the legal hold of the one before.
+        // Each retention record replaces the hold of the one before, so the last one counts.
         let mut hold = None;
         for listed in opened.table.visible_files() {
             let erasable_before = self.counts.erasable;
@@ -167,7 +170,8 @@ impl Eraser {
                         continue;
                     }
 
-                    // An approval request also quotes the text, but is not erased.
+                    // If the statement waited for an approval, the request also quotes its text.
+                    // That copy is not erased, so these records are counted separately.
                     if let RecordBody::Intent(intent) = &record.body
                         && intent.approval.is_some()
                     {
@@ -193,6 +197,8 @@ impl Eraser {
             return Err(StoreError::NotErased(active_holds_message(&hold)));
         }
 
+        // Statements that were running when retention deleted their records remain only in the
+        // derived tables, so those are searched too.
         self.scan_initial_open_records()
     }
 
@@ -248,6 +254,8 @@ impl Eraser {
 
     /// Erases the records' text and values, on disk and in the bucket. `reason` is stored for
     /// auditors.
+    ///
+    /// Each data file that holds such a record is replaced by a copy without that content.
     pub fn erase(self, reason: &str, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
         let Self { storage, filter, now, files, first_derived, counts, .. } = self;
         let LockedStorage { directory, key, mirror, publisher, opened, checkpoint, lock: _lock } =
@@ -255,14 +263,15 @@ impl Eraser {
         let mut table = opened.table;
         let position = opened.position;
 
-        // This index is set only if the scan found something to erase.
+        // This is the first lake index whose text must go. It is unset if the scan found nothing.
         let Some(first_derived) = first_derived else { return Ok(()) };
 
-        // The signed order goes into every commit, as the proof of this erasure.
-        let records = position.frontier.size();
+        // A verifier accepts a record without its text only if a signed order covers it, so the
+        // order goes into every commit below.
+        let record_count = position.frontier.size();
         let order = ErasureOrder {
             lake: table.id().to_owned(),
-            records,
+            records: record_count,
             filter,
             erasable_count: counts.erasable,
             reason: reason.to_owned(),
@@ -270,7 +279,8 @@ impl Eraser {
         };
         let erasure = order.sign(&key);
 
-        // The derived tables hold copies of the text, so they are cut first.
+        // The derived tables, which summarize the records, hold copies of the text. We delete their
+        // rows from that index on, and the lake derives them again later.
         derived::truncate_tables_from_index(&directory, first_derived, &key)?;
         if let Some(publisher) = publisher {
             publisher.publish_after_erasure(now)?;
@@ -289,7 +299,7 @@ impl Eraser {
             let batches = data_files::read_batches(table.directory(), std::slice::from_ref(&file));
             let erased = batches.map(|batch| erase_from_batch(&batch?, &erasure.order));
             let added = data_files::write(table.directory(), file.first, file.count, erased)?;
-            progress(file.end_index(), records);
+            progress(file.end_index(), record_count);
 
             let change = TableChange::Erase { erasure: erasure.clone(), added, replaced: file };
             table.commit(change, checkpoint_number, now)?;

@@ -97,6 +97,8 @@ impl ControlLogService for ControlLogHandler {
 
     type ReadBackStream = ReceiverStream<ReadBackResult>;
 
+    /// Streams a control plane's own audit records back to it, from after the sequence number
+    /// `after`. A control plane uses this to recover events that its backup lacks.
     async fn read_back(
         &self,
         request: Request<v1::ReadBackRequest>,
@@ -104,7 +106,8 @@ impl ControlLogService for ControlLogHandler {
         let v1::ReadBackRequest { source, after } = request.get_ref().clone();
         self.authorize_control_plane(&request, &source)?;
 
-        // A log head that is missing or cannot be decoded is left out of the reply.
+        // The log head is the latest event that the control plane has reported to this lake. It is
+        // left out of the reply if it is missing or cannot be decoded.
         let head = match fs::read(self.log_head_path(&source)) {
             Ok(bytes) => v1::LogHead::decode(bytes.as_slice()).ok(),
             Err(_) => None,

@@ -129,7 +129,10 @@ impl BucketCopy {
     }
 }
 
-/// Runs a standby until it is promoted. Drop the returned lock once the lake
+/// Runs this lake as a standby, which keeps a copy of the bucket that another lake writes. Returns
+/// when `writ lake promote` has made it the writer.
+///
+/// The returned file is a lock that tells commands that a standby is running. Drop it once the lake
 /// [has started](app::start).
 pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result<File, LakeError> {
     let bucket = config
@@ -147,8 +150,8 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
         _lock: directory_lock,
     });
 
-    // An old promotion request is discarded, because the command that left it has given up by now.
-    // The lock tells commands that a standby is running.
+    // The command requests a promotion by leaving a file in the data directory. An old request is
+    // discarded, because the command that left it has given up by now.
     let control = StandbyControl::new(&config.data_dir);
     control.clear_request();
     let standby_lock = control.lock()?;

@@ -205,8 +205,11 @@ pub(crate) fn lock_and_claim(
     Ok((directory, lock, Arc::new(key)))
 }
 
-/// Attaches the directory to a bucket that names this lake as its writer. First copies what another
-/// lake has changed there. A term is a numbered period in which one lake is the writer.
+/// Connects the local `directory` to the bucket, so that this lake can write to both. Fails with
+/// `NotTheWriter` unless the bucket names this lake as its writer.
+///
+/// Several lakes can share a bucket. One is the writer, and the others are standbys that keep a
+/// copy. Each change of writer starts a new numbered term.
 fn attach_as_writer(
     config: &StorageConfig,
     bucket: &Arc<Bucket>,
@@ -222,7 +225,8 @@ fn attach_as_writer(
             .map_err(file_error(&term_file))
     };
 
-    // A standby's copy may lack acknowledged records, so only a promotion gives it an empty bucket.
+    // In a bucket without a term, a lake normally starts the first one. A standby must not, because
+    // its copy may lack acknowledged records. It has to be promoted instead.
     let bucket_term = if was_standby {
         bucket.current_term(key.public_key())?
     } else {
@@ -244,7 +248,8 @@ fn attach_as_writer(
     if stored_term != term_number {
         copy_from_bucket(bucket, directory, key)?;
 
-        // An earlier writer may have added or lifted legal holds.
+        // An earlier writer may have added or lifted legal holds. We drop our stored list, so that
+        // the holds are read from the records.
         let follows_another_term = was_standby || term.number > 1;
         if follows_another_term {
             let key_directory = config.key_file.parent().unwrap_or(directory);
@@ -260,7 +265,8 @@ fn attach_as_writer(
         Some(term),
     )?;
     if mirror.was_directory_behind() {
-        // The directory may be a copy from before an erasure.
+        // The directory may be a copy from before an erasure, and its derived tables may still have
+        // the erased text. We replace them with the bucket's, whatever records those cover.
         replace_local_tables(bucket, directory, key.public_key(), u64::MAX)?;
     }
 
@@ -283,7 +289,8 @@ pub struct Lake {
 }
 
 impl Lake {
-    /// Opens or creates the lake, and starts its writer.
+    /// Opens or creates the lake. Starts the writer, which commits incoming audit records and signs
+    /// checkpoints over them, and then the background tasks.
     pub async fn open(config: &StorageConfig, clock: Clock) -> Result<Self, LakeError> {
         let LockedStorage { directory, lock, key, mirror, publisher, opened, checkpoint } =
             LockedStorage::open(config).await?;
@@ -305,14 +312,17 @@ impl Lake {
         let engine = SqlEngine::new(Arc::<LakeState>::clone(&shared))?;
         let sources = SourceCache::new(opened.table.source_environments().clone());
 
-        // The writer needs the last record's receive time only if no checkpoint covers it yet.
+        // A checkpoint is dated with the receive time of its last record. If an earlier run left
+        // records without a checkpoint (unsealed), the writer needs that time to seal them.
         let status = shared.status();
         let last_received_at = match status.unsealed_records {
             0 => None,
             _ => engine.last_receive_time(status.records).await?,
         };
 
-        // Retention has its own clock, so that it does not rely on the system clock alone.
+        // Retention deletes records by age, so a wrong system clock could make it delete too many.
+        // It therefore has its own clock, which also uses the uptime and the last checkpoint's
+        // time.
         let now = clock();
         let uptime = config.uptime.clone();
         let last_sealed_at = shared.latest_checkpoint().map(|last| last.at);
@@ -320,13 +330,15 @@ impl Lake {
         let retention_clock =
             RetentionClock::open(key_directory, uptime.now(), now, last_sealed_at);
 
-        // Earlier legal holds stay in force. They can be read from the records, if there are any.
+        // A legal hold from an earlier run stays in force. If its file is missing, the hold is
+        // looked up in the records, which the engine can query if there are any.
         let records = (status.records > 0).then_some(&engine);
         let retention =
             legal_hold::resolve_retention_and_holds(&config.retention, key_directory, records)
                 .await?;
 
-        // Prepare the background tasks, which start only after the writer.
+        // Prepare the background tasks, which start only after the writer. One builds the derived
+        // (summary) tables, and one sends checkpoints to external witnesses for cosigning.
         let derive = config.derive_task(&shared, &key, &clock, publisher);
         let submitter = CheckpointSubmitter::open(
             config.witnesses.as_ref(),

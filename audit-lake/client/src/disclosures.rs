@@ -146,8 +146,12 @@ fn sql_list<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
 }
 
 impl LakeReader {
-    /// Finds the statements that certainly or possibly returned one of `digests`, which are keyed
-    /// by environment. Unless `tags` is empty, possible disclosures are listed only for those tags.
+    /// Finds the statements that returned a given sensitive value to a client. `digests` holds the
+    /// digests of that value for each environment.
+    ///
+    /// A disclosure is a row that records what a statement returned. It is certain if it lists one
+    /// of the digests, and possible if its `possible` column says that its list may be incomplete.
+    /// Unless `tags` is empty, possible disclosures are listed only for those tags.
     pub async fn find_disclosed(
         &self,
         digests: &BTreeMap<String, Vec<String>>,
@@ -175,13 +179,17 @@ impl LakeReader {
             tags => format!("tag IN ({})", sql_list(tags.iter().map(String::as_str))),
         };
 
-        // A statement with both certain and possible disclosures is listed only as certain.
-        let is_either = format!("(possible IS NOT NULL AND {has_tag}) OR {is_certain}");
+        // A statement with both kinds of disclosure must be listed only as certain. The search for
+        // possible ones therefore selects both kinds, and drops each statement that has a certain
+        // one.
+        let is_possible_or_certain =
+            format!("(possible IS NOT NULL AND {has_tag}) OR {is_certain}");
         let is_never_certain = format!("bool_or({is_certain}) IS NOT TRUE");
 
         let no_filter = "true";
         let certain = self.list_statements(&is_certain, no_filter, range).await?;
-        let possible = self.list_statements(&is_either, &is_never_certain, range).await?;
+        let possible =
+            self.list_statements(&is_possible_or_certain, &is_never_certain, range).await?;
         let caveats = self.find_caveats(no_filter, range).await?;
         Ok(DisclosedReport { certain, possible, caveats })
     }

@@ -63,8 +63,11 @@ impl RecordProof {
 }
 
 impl LakeReader {
-    /// Returns the unverified proof for the record at `index`, or `None` if no checkpoint covers it
-    /// yet. A call that is cancelled keeps its progress in `cache`.
+    /// Builds the proof that the record at `index` is in the audit log. The proof is a path in the
+    /// log's Merkle tree, from the record to the root in a signed checkpoint.
+    ///
+    /// Returns `None` if no checkpoint covers the record yet. The caller must still verify the
+    /// proof. `cache` holds subtree roots from earlier calls, including cancelled ones.
     pub async fn build_inclusion_proof(
         &self,
         index: u64,
@@ -79,7 +82,9 @@ impl LakeReader {
             return Err(invalid_column_error("public_key"));
         };
 
-        // The checkpoint's signature also covers the source heads, which are fetched separately.
+        // The signature also covers the last record of each source (its head). The checkpoint was
+        // read without the heads, so we add them. `retirement` describes the old records that
+        // retention has deleted, if there are any.
         let tree_size = checkpoint.content.tree_size;
         let retirement = self.fetch_retention_proof().await?;
         checkpoint.content.heads = self.fetch_source_heads(tree_size, retirement.as_ref()).await?;
@@ -100,7 +105,8 @@ impl LakeReader {
         let path = self.compute_inclusion_path(index, tree_size, &removed_leaves, cache).await?;
         let mut proof = RecordProof { index, record, path, checkpoint, key };
         if proof.verify().is_err() {
-            // The cache is outdated if the lake was restored from a copy.
+            // The cached roots are wrong if the lake was restored from a copy, so we discard them
+            // and compute the path once more.
             cache.0.lock().clear();
             proof.path =
                 self.compute_inclusion_path(index, tree_size, &removed_leaves, cache).await?;
@@ -109,8 +115,10 @@ impl LakeReader {
         Ok(Some(proof))
     }
 
-    /// Returns the path of leaf `index` in the tree of `size` leaves. `removed` stands in for the
-    /// first leaves, which retention has deleted. `cache` holds the roots of complete blocks of
+    /// Returns the Merkle path from leaf `index` to the root of the tree of `size` leaves.
+    ///
+    /// `removed` holds the subtree roots of the first leaves, which retention has deleted. Reading
+    /// all other leaves is slow, so `cache` keeps the root of each complete block of `BLOCK_LEAVES`
     /// leaves.
     async fn compute_inclusion_path(
         &self,
@@ -119,7 +127,9 @@ impl LakeReader {
         removed: &MerkleFrontier,
         cache: &SubtreeCache,
     ) -> Result<Vec<MerkleHash>> {
-        // The tree is rebuilt from left to right, and collects the path as it grows.
+        // We rebuild the tree from left to right, and it collects the path as it grows. `push`
+        // appends a whole subtree by its root, and fails if the subtree cannot start at that
+        // position.
         let mut tree = MerkleTree::with_proofs_for([index].into());
         let misaligned = || invalid_column_error("proof");
         for (_, level, root) in removed.subtrees() {
@@ -141,6 +151,7 @@ impl LakeReader {
             {
                 tree.push(BLOCK_LEVEL, root).ok_or_else(misaligned)?;
             } else {
+                // No cached root is usable here, so we read the leaves themselves.
                 let end = Self::end_of_leaf_fetch(start, |block| cached_root(block).is_some());
                 let leaves = self.fetch_leaf_hashes(start, size.min(end)).await?;
                 Self::append_and_cache_leaves(&mut tree, &leaves, cache)?;

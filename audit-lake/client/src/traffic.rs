@@ -61,8 +61,11 @@ fn since_sql(column: &str, micros: i64) -> String {
 }
 
 impl LakeReader {
-    /// Reads the statements from `since` on, in groups, together with the facts that they refer to.
-    /// `more_keys` are further columns to group by.
+    /// Reads the statements recorded from `since` on, grouped by their policy decision, by its
+    /// inputs and by the columns in `more_keys`.
+    ///
+    /// A statement refers by key to its facts, which are the result of analyzing its SQL and are
+    /// stored in a separate table. The result includes the facts of the groups.
     pub async fn read_traffic(
         &self,
         since: Timestamp,

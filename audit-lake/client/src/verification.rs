@@ -136,13 +136,16 @@ impl RecordVerifier {
     }
 
     /// Compares the records that were added with the checkpoint `signed`, and returns the report.
+    ///
+    /// A checkpoint is the lake's signed statement of how many records the log has, and of their
+    /// Merkle root. A mismatch becomes a finding in the report.
     pub fn finish(mut self, mut signed: SignedCheckpoint, key: PublicKey) -> RemoteReport {
         let number = signed.content.number;
         let sealed_count = signed.content.tree_size;
         let read_count = self.tree.size();
 
-        // The signature also covers the source heads, so it verifies only if the records lead to
-        // the same heads as when they were sealed.
+        // The signature also covers the last record of each source (its head). We fill in the heads
+        // that we computed, so the signature verifies only if they equal the signed ones.
         signed.content.heads = self
             .heads
             .iter()
@@ -234,7 +237,11 @@ impl LakeReader {
         self.load_erasure_orders(verifier, key).await
     }
 
-    /// Starts the verifier after the records that retention deleted, if there are any.
+    /// Starts the verifier after the oldest records, if retention has deleted any.
+    ///
+    /// Deleted records cannot be hashed again, so the lake keeps a signed proof of the state that
+    /// they led to. An invalid proof is reported as a finding, and verification still continues
+    /// from it.
     async fn load_retention_proof(
         &self,
         verifier: &mut RecordVerifier,
@@ -242,7 +249,8 @@ impl LakeReader {
     ) -> Result<()> {
         let Some(signed) = self.fetch_signed_retention_proof().await? else { return Ok(()) };
 
-        // The proof holds the tree and each source's chain as of the last deleted record.
+        // The proof holds the Merkle tree and each source's hash chain as of the last deleted
+        // record.
         let retirement = &signed.content;
         verifier.tree = MerkleFrontier::from_bytes(&retirement.frontier)
             .map_err(|_| invalid_column_error("proof"))?;

@@ -151,6 +151,9 @@ impl PlannedQuery {
 }
 
 /// Plans a query with PostgreSQL's semantics. Refuses a query that would modify anything.
+///
+/// DataFusion's own rules for names and types differ from PostgreSQL's, so the query is adapted
+/// before, during and after DataFusion plans it.
 pub fn plan_read_only_query(
     mut query: Query,
     state: SessionState,
@@ -158,10 +161,12 @@ pub fn plan_read_only_query(
     parameters: Vec<QueryParameter>,
 ) -> BoxFuture<'static, Result<PlannedQuery>> {
     Box::pin(async move {
-        // Resolve names, and turn each operator, cast and function into a named call.
+        // Before planning: resolve names, and turn each operator, cast and function into a
+        // placeholder call that DataFusion does not interpret.
         syntax::rewrite_for_datafusion(&mut query)?;
 
-        // The resolver applies PostgreSQL's type rules to those calls while DataFusion plans.
+        // During planning: DataFusion passes each placeholder to `resolver`, which chooses the real
+        // expression by PostgreSQL's type rules.
         let resolver = Arc::new(TypeResolver::new(state.clone(), context, parameters));
         let builder = SessionStateBuilder::new_from_existing(state)
             .with_expr_planners(vec![Arc::<TypeResolver>::clone(&resolver)])

@@ -111,7 +111,7 @@ impl SessionAdmission {
         let key = (is_auditor, person.clone());
         let person_count = sessions.get(&key).copied().unwrap_or(0);
 
-        // Auditors and other people are counted separately.
+        // Auditors and other people have separate limits, so we count only this person's kind.
         let mut open_count: usize = 0;
         for ((holder_is_auditor, _), count) in sessions.iter() {
             if *holder_is_auditor == is_auditor {
@@ -119,7 +119,8 @@ impl SessionAdmission {
             }
         }
 
-        // The last slots are reserved for people with few sessions, so that nobody is locked out.
+        // A few people could otherwise take all sessions. When only the reserved slots are left,
+        // the limit per person therefore drops to what a single client tool needs.
         let is_crowded = open_count + SESSIONS_RESERVED >= SESSIONS_MAX;
         let person_max =
             if is_crowded { SESSIONS_PER_CLIENT_TOOL } else { SESSIONS_PER_PERSON_MAX };

@@ -191,7 +191,11 @@ async fn accept_connections(listener: TcpListener, ports: &PgPorts) {
     tasks.wait().await;
 }
 
-/// Handles one connection from start to end. It holds `login_slot` until its login has ended.
+/// Handles one connection, which turns out to be a cancel request, a refused login or a session.
+///
+/// The number of unauthenticated connections is limited. `login_slot` is this connection's place
+/// among them, and is released once its login has ended. If newer connections need the place, this
+/// one is evicted.
 async fn handle_connection(
     socket: TcpStream,
     peer: SocketAddr,
@@ -209,7 +213,8 @@ async fn handle_connection(
 
     match login_result {
         LoginResult::Cancel(packet, client) => {
-            // Cancel requests are unauthenticated, so the connection keeps its pending-login slot.
+            // A cancel request never authenticates, so it keeps its slot and can still be evicted.
+            // `client` is present only if the request came over TLS.
             let forwarding = forward_cancel_request(&packet, ports);
             let forwarded = login_slot.evicted.run_until_cancelled(forwarding).await;
             if let Some(mut client) = client {
@@ -258,7 +263,8 @@ async fn run_session(
     let AuthenticatedClient { mut client, identity, startup, application } = logged_in;
     let principal = identity.token.principal();
 
-    // The session counts against the limit of the responsible person, who is last in the chain.
+    // A principal, such as an agent, may act on behalf of others. The session counts against the
+    // limit of the responsible person, who is last in that chain.
     let responsible = identity.principal_chain().last().unwrap_or(principal);
     let admission = &ports.usage.admission;
     let _session_slot = match admission.admit_session(responsible, identity.scope.is_auditor()) {
@@ -278,8 +284,9 @@ async fn run_session(
     let mut session = ports.connector.connect(&identity.scope).await?;
     AuditorHeader::from_identity(&identity).write(&mut session).await?;
 
-    // Watch for a disconnect separately, because the relay stops reading from the client under
-    // backpressure.
+    // The relay stops reading from the client while the session is busy, so it could miss a
+    // disconnect. We watch for that separately. `refusal` is the error with which the relay ended
+    // the session, or `None` after an ordinary close.
     let disconnect = listen::DisconnectDetector::from_socket(client.get_ref().0)?;
     let refusal = tokio::select! {
         () = disconnect.wait_closed() => None,

@@ -222,18 +222,23 @@ impl LakeRecorder {
         }
     }
 
-    /// Appends `body`, if given, to the lake's own chain and queues it for commit. Any startup
-    /// records that are still due are queued before it.
+    /// Appends `body`, if given, to the lake's own audit records, and queues it for commit. Returns
+    /// the pending commit and the new head of the chain.
+    ///
+    /// The records form a hash chain, so each must be built on the head: the sequence number and
+    /// hash of the record before it. `self.head` caches the head, and its lock keeps the records in
+    /// order.
     async fn queue_record(&self, body: Option<RecordBody>) -> QueuedRecords {
         let mut head = self.head.lock().await;
         let mut bodies = Vec::new();
-        let mut state = match *head {
-            Some(state) => state,
-            // The head is unknown at startup and after a failure, so it is fetched from ingestion.
+        let mut chain_head = match *head {
+            Some(chain_head) => chain_head,
+            // The head is unknown at startup and after a failure, so we ask ingestion for it. The
+            // records that announce this process's start go first, unless they are stored.
             None => {
-                let state = self.ingest.resume(&self.source).await?;
-                bodies = self.pending_startup_records(state);
-                state
+                let chain_head = self.ingest.resume(&self.source).await?;
+                bodies = self.pending_startup_records(chain_head);
+                chain_head
             }
         };
         bodies.extend(body);
@@ -241,18 +246,23 @@ impl LakeRecorder {
         let now = (self.clock)();
         let mut records = Vec::new();
         for body in bodies {
-            records.push(self.append_record_to_hash_chain(&mut state, now, body));
+            records.push(self.append_record_to_hash_chain(&mut chain_head, now, body));
         }
 
-        // Advance the head only once the records are queued. If that fails, the head stays unknown.
+        // The submission can fail or be cancelled, and we would then not know where the chain ends.
+        // So the cached head is cleared until the records are queued.
         *head = None;
         let pending = self.ingest.submit_urgent(&self.source, records).await?;
-        *head = Some(state);
-        Ok((pending, state))
+        *head = Some(chain_head);
+        Ok((pending, chain_head))
     }
 
-    /// Returns the startup records to write if the chain is at `state`. Empty once this process's
-    /// start has been recorded.
+    /// Returns the audit records that announce this process's start, or nothing if they have
+    /// already been stored.
+    ///
+    /// The lake's own records form a hash chain, and `state` is where that chain ends in the lake's
+    /// tables. This machine also saves the end in a file, which reveals records that the tables
+    /// have lost.
     fn pending_startup_records(&self, state: ChainState) -> Vec<RecordBody> {
         // The start has been recorded if the chain has grown since the first call.
         let start_seq = *self.start_seq.get_or_init(|| state.seq);
@@ -260,7 +270,8 @@ impl LakeRecorder {
             return Vec::new();
         }
 
-        // A chain that was written on another machine is not known to have ended cleanly.
+        // If the file shows no records but the tables have some, another machine wrote them. We
+        // then cannot know whether that lake shut down cleanly.
         let was_written_elsewhere = self.previous_end.seq == 0 && state.seq > 0;
         let started = SourceStarted {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -278,6 +289,7 @@ impl LakeRecorder {
             *saved_end = OwnChainEnd::from_state(state);
         }
 
+        // Each start also records the retention rule that is in force.
         bodies.push(RecordBody::Retention(self.rule.clone()));
         bodies
     }

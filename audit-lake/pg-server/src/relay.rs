@@ -161,8 +161,11 @@ struct ResponseForwarder {
 }
 
 impl ResponseForwarder {
-    /// Forwards the session's messages to the client. A session closes only after the client's
-    /// `Terminate` or its own error; any other close means that its process died.
+    /// Forwards the SQL session's messages to the client until the session ends. Returns the error
+    /// to send to the client, or `None` if the session closed in an orderly way.
+    ///
+    /// A session closes only after the client's `Terminate` or after sending its own error. Any
+    /// other close means that its process died.
     async fn forward_responses<C: AsyncWrite>(
         &mut self,
         from_session: &mut (impl AsyncRead + Unpin),
@@ -174,8 +177,9 @@ impl ResponseForwarder {
         loop {
             let reading = from_session.read(&mut chunk);
             let Ok(read_result) = tokio::time::timeout(CLIENT_PROBE_INTERVAL, reading).await else {
-                // While nothing reads from the client, only a write reveals that it has closed. The
-                // probe must not land inside another message.
+                // The session is silent. If the other direction is blocked writing to it, nothing
+                // reads from the client, and only a write can reveal a disconnect. So we send a
+                // probe, but never in the middle of another message.
                 let is_backpressured = flags.is_backpressured.load(Ordering::Relaxed);
                 if is_backpressured && self.frames.is_at_message_boundary() {
                     self.write_to_client(to_client, CLIENT_PROBE_MESSAGE).await?;
@@ -201,8 +205,9 @@ impl ResponseForwarder {
                 return Ok(Some(refusal));
             }
 
-            // The session reports each query before its results. The hooks must accept the report
-            // before any more output goes to the client.
+            // Before a query's results, the session sends a report of the query (`Question`) for
+            // the audit log. It is not meant for the client. No results (`Answer`) may be forwarded
+            // until `on_query` has accepted it.
             for output in self.frames.split_query_reports_from_output(&chunk[..byte_count]) {
                 match output {
                     SessionOutput::Question(question) => {

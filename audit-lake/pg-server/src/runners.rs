@@ -146,14 +146,19 @@ impl RunnerPool {
         Ok(all)
     }
 
-    /// Leases a runner. In order of preference: the one that this person already uses, a free one,
-    /// a new one, or the one with the fewest people.
+    /// Assigns `person` a runner, which is a child process that executes queries. The runner counts
+    /// as theirs until the returned lease is dropped.
+    ///
+    /// In order of preference, this picks the runner that the person already uses, a free one, a
+    /// new one, or the one with the fewest people.
     pub(crate) fn lease_runner(self: &Arc<Self>, person: &str) -> io::Result<RunnerLease> {
         let mut slots = self.slots.lock();
-        let mut index = find_reusable_slot(&slots[..], person);
-        if index.is_none() {
-            index = self.spawn_runner(&mut *slots).transpose()?;
-        }
+        let reusable_index = find_reusable_slot(&slots[..], person);
+        let index = match reusable_index {
+            Some(index) => Some(index),
+            // This gives `None` if the pool has no room for another runner.
+            None => self.spawn_runner(&mut *slots).transpose()?,
+        };
 
         let candidate = match index {
             Some(index) => slots[index].as_mut(),
@@ -165,7 +170,8 @@ impl RunnerPool {
         };
         let slot = candidate.ok_or(io::ErrorKind::NotFound)?;
 
-        // Count the lease, and wake the task that enforces the pool's limits.
+        // Note when a free runner became leased. Then count the lease, and wake the task that
+        // enforces the pool's limits.
         if slot.people.is_empty() {
             slot.changed_at = Instant::now();
         }
@@ -221,7 +227,8 @@ impl RunnerPool {
         Ok(runner)
     }
 
-    /// Supervises a runner from its start until its slot is free again.
+    /// Supervises a runner, which is a child process that executes queries. Signals when it is
+    /// ready, waits for it to exit, and then frees its spill directory and its slot in the pool.
     async fn supervise_runner(
         self: Arc<Self>,
         slot_index: usize,
@@ -229,8 +236,9 @@ impl RunnerPool {
         process: SqlChild,
         spill: PathBuf,
     ) {
-        // Probe for readiness: a serving runner closes a connection that sends nothing. The guard
-        // signals `started` however the probe ends.
+        // Once the runner serves its socket, it closes a connection that sends nothing. We open
+        // such a connection and wait for the close. The guard signals `started` however this ends,
+        // so that nobody waits forever for a runner that has died.
         let readiness_probe = async {
             let _started_guard = runner.started.drop_guard_ref();
             let mut probe = runner.socket.connect().await?;
@@ -238,7 +246,8 @@ impl RunnerPool {
             probe.read_to_end(&mut Vec::new()).await
         };
 
-        // Wait until the process exits or is killed.
+        // Wait until the process exits or is killed. Meanwhile, it is sent the current list of
+        // remote workers (the roster).
         let supervision = process.supervise_and_send_rosters(self.roster.clone(), &runner.kill);
         let (exit_result, _) = tokio::join!(supervision, readiness_probe);
         if let Err(error) = exit_result {
@@ -284,9 +293,13 @@ impl RunnerPool {
         }
     }
 
-    /// Enforces the memory limit by stopping free runners first, and then the largest one. Returns
-    /// the number of bytes that count against the limit. `excess_since` is the time from which the
-    /// grace period for an excess is measured.
+    /// Keeps the query processes (runners) within their shared memory limit. This is called
+    /// periodically, and returns the number of bytes that count against the limit.
+    ///
+    /// Idle runners are stopped first. If that is not enough, the statements in the largest runner
+    /// get a grace period to abort themselves, and then that runner is killed. `excess_since` is
+    /// the start of the grace period. Every call resets it, except one that waits for the period to
+    /// end.
     fn enforce_memory_limit(&self, account: &LedgerSlot, excess_since: &mut Instant) -> u64 {
         let slots = self.slots.lock();
         let mut runners_by_size = Self::measure_live_runners(&slots[..]);
@@ -302,9 +315,11 @@ impl RunnerPool {
             total -= bytes;
         }
 
+        // Statements watch these sizes, and abort themselves if they are too large.
         Self::report_sizes_to_statements(&runners_by_size, total);
 
-        // As a last resort, kill the largest runner after a grace period. A small one is spared.
+        // As a last resort, kill the largest runner, unless even that one is small. Above the hard
+        // limit, there is no grace period.
         if total > RESIDENT_BYTES_MAX
             && let Some((bytes, largest)) = runners_by_size.last()
             && *bytes > ABORT_GROWTH_BYTES_MIN

@@ -231,10 +231,11 @@ impl RuntimeHeartbeat {
     }
 }
 
-/// Starts the watchdog, on its own thread because the runtime's may all be busy.
+/// Starts the watchdog, on its own thread because the runtime's threads may all be busy.
 ///
-/// It exits the process when the parent ends, passes each worker roster to `on_roster`, and calls
-/// `on_tick` periodically. The first roster is delivered before this returns.
+/// The watchdog exits this process when the parent ends, and calls `on_tick` periodically. It also
+/// passes each roster (the current list of remote workers) from the parent to `on_roster`. The
+/// first roster is delivered before this returns.
 fn start_watchdog(
     on_roster: impl Fn(WorkerRoster) + Send + 'static,
     on_tick: impl Fn() + Send + 'static,
@@ -256,14 +257,17 @@ fn start_watchdog(
             true
         }
     };
+
+    // Wait for the first roster on this thread.
     while !receive_roster() {}
 
     let runtime = tokio::runtime::Handle::current();
     let watch = move || {
         loop {
+            // This waits for at most `WATCHDOG_INTERVAL`, which sets the pace of the loop.
             receive_roster();
-            // Wake an idle thread: if the one that drove timers and I/O is now computing, no other
-            // takes over until woken.
+            // If the runtime thread that drove timers and I/O is now busy computing, no other
+            // thread takes over until it is woken. Spawning an empty task wakes one.
             drop(runtime.spawn(async {}));
             on_tick();
         }

@@ -267,6 +267,8 @@ impl LakeTableProvider {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
+        // A query that reads the lake must be audited, and this flag tells the session that it
+        // does.
         LakeReadFlag::set_in_config(state.config());
         let SelectedFiles { url, files, index_range } = self.select_files_for_filters(filters)?;
         let columns: Vec<usize> = match projection {
@@ -290,12 +292,14 @@ impl LakeTableProvider {
             filter: filter.as_ref(),
             limit,
         };
+        // A query over very long values runs with a reduced batch size, to bound its memory. In
+        // that case, this extension holds the normal, larger size.
         let Some(large_batches) = state.config().get_extension::<BatchSizeOverride>() else {
             return scan.build_plan(state, &files);
         };
 
-        // Files with long values force a small batch size. The other files get a scan of their own,
-        // which keeps the large one.
+        // Small batches are slow, and only the files with long values need them. The other files
+        // get a scan of their own, which uses the larger size.
         let reads_no_long_values = self.long_value_sizes(projection, filters)?.is_empty();
         let (short_row_files, long_row_files): (Vec<_>, Vec<_>) =
             files.into_iter().partition(|file: &ScanFile| {

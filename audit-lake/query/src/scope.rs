@@ -135,15 +135,16 @@ impl ReadScope {
             .reduce(|one, other| format!("{one}, and also {other}"))
     }
 
-    /// Restricts a table to the rows and values in this scope.
+    /// Returns `table` as a reader with this scope may see it: unreadable rows are removed, and
+    /// restricted columns are NULL in the rows where the reader may not see them.
     pub(crate) fn restrict_table(&self, table: DataFrame) -> Result<Arc<dyn TableProvider>> {
         // A reader who may see everything needs no security barrier.
         if *self == Self::ALL {
             return Ok(Arc::new(ViewAsTable(table.into_view())));
         }
 
-        // The scope is the intersection of several principals' reaches, so a condition must hold
-        // for every one of them.
+        // A reader may act for other principals, and may see only what all of them may. The scope
+        // has one entry (a reach) for each, so a condition must hold for every entry.
         let schema = table.schema().clone();
         let for_every_reach = |build_filter: fn(&PrincipalReach, &DFSchema) -> Expr| {
             let conditions = self.0.iter().map(|reach| build_filter(reach, &schema));
@@ -151,7 +152,8 @@ impl ReadScope {
         };
         let is_request_table = schema.has_column_with_unqualified_name(APPROVERS_COLUMN);
 
-        // A restricted column is NULL in rows where the reader may not see it.
+        // Some columns are visible only to auditors of the row's environment. A statement's content
+        // is also visible in the reader's own rows. All other columns are unrestricted.
         let mut columns = Vec::new();
         for field in schema.fields() {
             let name = field.name().as_str();

@@ -99,8 +99,10 @@ impl RunningWorker {
     }
 }
 
-/// Starts a worker, and returns once it is serving. Configure its runtime like that of
-/// [`sql_process`](writ_lake_pg_server::sql_process).
+/// Starts a worker, and returns once it is serving. A worker runs parts of large queries for a
+/// lake, and reads the data from the lake's bucket.
+///
+/// Configure its runtime like that of [`sql_process`](writ_lake_pg_server::sql_process).
 pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, LakeError> {
     // This fails only if a provider is installed already.
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
@@ -122,13 +124,14 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let host = node.host_names.first().map_or("localhost", String::as_str);
     let advertised = advertised_address.unwrap_or_else(|| join_host_and_port(host, address.port()));
 
+    // Obtain a certificate. The follower then keeps it, and the configuration, up to date.
     let identity = enroll_or_load(&node).await?;
     let configs = tls::build_configs(&identity)?;
     let followed = start_follower(node, identity, app::config_follower_ports(&clock))?;
     let stop = CancellationToken::new();
 
-    // A worker connects to other workers too, so its pool needs current credentials. It keeps no
-    // list of workers itself.
+    // A worker connects to other workers too, so its pool needs current credentials. Those come in
+    // a roster, along with a list of workers. A worker keeps no such list, so it is empty.
     let other_workers = Arc::new(WorkerPool::default());
     let pool = Arc::clone(&other_workers);
     let (_, empty_team) = watch::channel(WorkerPoolConfig::default());
@@ -159,6 +162,7 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
         tokio::spawn(stop.clone().run_until_cancelled_owned(serving));
     }
 
+    // Announce this worker to the lakes periodically, so that they send it work.
     let announcer = WorkerAnnouncer {
         lakes: lake_ingest,
         address: advertised,

@@ -76,7 +76,9 @@ impl PgCatalog {
         self.tables.get_mut(name).ok_or_else(|| internal_datafusion_err!("no {name}"))
     }
 
-    /// Converts array columns from strings to arrays, and function columns from names to OIDs.
+    /// Gives the catalog's columns the types that clients expect. The built-in rows store arrays as
+    /// strings, and `regproc` columns (references to functions) as function names. This converts
+    /// them to real arrays and to OIDs.
     pub(super) fn convert_array_and_regproc_columns(&mut self) {
         let oids_by_name: HashMap<&str, i64> =
             self.functions.iter().map(|(oid, name)| (name.as_str(), *oid)).collect();
@@ -112,6 +114,9 @@ impl PgCatalog {
 
     /// Adds the schemas and the catalog's own tables under PostgreSQL's OIDs, and removes rows for
     /// objects that the lake does not have.
+    ///
+    /// The catalog starts as a copy of PostgreSQL's built-in rows. New rows are written as
+    /// space-separated `column=value` pairs.
     pub(super) fn add_system_objects(&mut self) -> Result<()> {
         let (owner_oid, owner_name) = OWNER_ROLE;
         let schemas = [
@@ -125,8 +130,8 @@ impl PgCatalog {
             self.table_mut("pg_namespace")?.add_row_from_pairs(&pairs)?;
         }
 
-        // A catalog table has a row type of the same name, whose `typrelid` is the table's OID. For
-        // other types, it is 0.
+        // Each catalog table must be listed in `pg_class` under its usual OID. We find that OID in
+        // `pg_type`: a table has a row type of the same name, whose `typrelid` is the table's OID.
         let relation_oids: HashMap<String, i64> = self
             .rows("pg_type")
             .map(|row| (row.text("typname").to_owned(), row.int("typrelid")))
@@ -230,18 +235,27 @@ impl PgCatalog {
             added_tables.insert(name.as_str(), (oid, schema));
         }
 
+        // Add each primary key, and then the foreign keys that reference it. As in PostgreSQL, a
+        // primary key consists of an index and a constraint, each with its own OID.
         for (table, column) in PRIMARY_KEYS {
             let index_oid = next_oid();
-            let Some(key) = KeyColumn::locate(&added_tables, table, column) else { continue };
-            self.add_primary_key_index(&key, index_oid)?;
-            self.add_primary_key_constraint(next_oid(), &key, index_oid)?;
+            let Some(primary_key) = KeyColumn::locate(&added_tables, table, column) else {
+                continue;
+            };
+            self.add_primary_key_index(&primary_key, index_oid)?;
+            self.add_primary_key_constraint(next_oid(), &primary_key, index_oid)?;
 
             // A foreign key has the same column name as the primary key that it references.
             for (from_table, to_table) in FOREIGN_KEYS {
                 if to_table == table
-                    && let Some(from) = KeyColumn::locate(&added_tables, from_table, column)
+                    && let Some(foreign_key) = KeyColumn::locate(&added_tables, from_table, column)
                 {
-                    self.add_foreign_key_constraint(next_oid(), &from, &key, index_oid)?;
+                    self.add_foreign_key_constraint(
+                        next_oid(),
+                        &foreign_key,
+                        &primary_key,
+                        index_oid,
+                    )?;
                 }
             }
         }

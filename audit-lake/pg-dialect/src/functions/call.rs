@@ -118,12 +118,16 @@ pub fn is_generate_series_call(descriptor: &ScalarValue) -> bool {
         .is_some_and(|descriptor| descriptor.starts_with("generate_series("))
 }
 
-/// Evaluates a call for every row of a batch. Fails if the results exceed `bytes_max` in total.
+/// Evaluates a call of a PostgreSQL function for every row of a batch. Fails if the results exceed
+/// `bytes_max` in total.
+///
+/// DataFusion sees these functions as one user-defined function. The planner adds a constant first
+/// argument, the descriptor, that says which function is meant.
 pub fn evaluate_call_on_batch(
     call: &ScalarFunctionArgs,
     bytes_max: usize,
 ) -> Result<ColumnarValue> {
-    // The first argument identifies the function. The others are its actual arguments.
+    // Split the descriptor from the actual arguments, and find the code that computes one row.
     let unknown_function =
         || internal_datafusion_err!("the plan calls a function from a different version");
     let Some((ColumnarValue::Scalar(encoded), arguments)) = call.args.split_first() else {
@@ -169,7 +173,8 @@ fn evaluate_call_by_row(
     let cancel = CancelFlag::from_options(&call.config_options);
 
     for row in 0..row_count {
-        // A constant is read once, and stays in `values`.
+        // Load this row's arguments into `values`. A constant is the same in every row, so it is
+        // loaded only for the first.
         for ((value, reader), argument) in values.iter_mut().zip(&readers).zip(arguments) {
             if row == 0 || !is_constant(argument) {
                 *value = reader.get(row)?;
@@ -184,7 +189,9 @@ fn evaluate_call_by_row(
             pattern: &cached_regex,
             cancel: &cancel,
         };
-        bytes_left -= append_row_result(&mut writer, body, &row_call)?;
+        // This fails if the result exceeds `bytes_left`, so the subtraction cannot underflow.
+        let result_bytes = append_row_result(&mut writer, body, &row_call)?;
+        bytes_left -= result_bytes;
     }
 
     let array = writer.finish()?;

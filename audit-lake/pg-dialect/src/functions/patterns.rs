@@ -95,6 +95,10 @@ fn invalid_regex_error(pattern: &str) -> datafusion::error::DataFusionError {
 
 impl CompiledRegex {
     /// Compiles a PostgreSQL regular expression with the given flags.
+    ///
+    /// PostgreSQL prefers the longest match, but the regex library prefers the alternative that is
+    /// written first: in `ab`, the pattern `a|ab` matches only `a`. A pattern for which this can
+    /// matter is compiled a second time, to find the longest match.
     fn new(pattern: &str, flags: &str) -> Result<Self> {
         let translated = translate_regex(pattern, flags)?;
         let compile = |match_kind| {
@@ -103,7 +107,8 @@ impl CompiledRegex {
                 .build(&translated)
                 .map_err(|_| invalid_regex_error(pattern))?;
 
-            // A search stores the position of every group for every state of the automaton.
+            // A search stores the position of every group for every state of the automaton. A short
+            // pattern can thus need much memory, so we estimate that and refuse it early.
             let search_bytes = regex.memory_usage().saturating_mul(regex.captures_len());
             if search_bytes > SEARCH_MEMORY_BYTES_MAX {
                 return Err(pg_error(
@@ -114,8 +119,9 @@ impl CompiledRegex {
             Ok(regex)
         };
 
-        // PostgreSQL picks the longest match unless a quantifier is lazy. If the pattern has
-        // choices, the first match found may be shorter, so a second regex finds the longest.
+        // The second regex is needed only if the pattern has alternatives or repeated or optional
+        // groups. A lazy quantifier such as `*?` asks for a short match, so it rules that regex
+        // out. Escapes are removed first, so that `\*?` is not taken for a lazy quantifier.
         let without_escapes = pattern.replace("\\\\", "").replace("\\*", "").replace("\\+", "");
         let is_lazy = ["*?", "+?", "??", "}?"].iter().any(|lazy| without_escapes.contains(lazy));
         let has_choices = ["|", ")?", ")*", "){"].iter().any(|choice| pattern.contains(choice));
@@ -132,6 +138,9 @@ impl CompiledRegex {
 
     /// Iterates over the matches in the call's first argument, from byte `offset` on. An empty
     /// match may directly follow another match.
+    ///
+    /// PostgreSQL prefers the longest match, which `self.first` may not find. For such patterns,
+    /// `self.longest_match` searches again from the start of each match.
     fn matches_from_offset(
         &self,
         args: &CallArgs<'_>,
@@ -149,7 +158,8 @@ impl CompiledRegex {
             self.first.search_captures(&remaining, &mut captures);
             let first_span = captures.get_match()?.range();
 
-            // As in PostgreSQL, a longer match from the same start replaces the first one found.
+            // `search_half` finds only where the longest match ends. If that is past the end of the
+            // first match, we search that range again to get its capture groups.
             let anchored = Input::new(text).range(first_span.start..).anchored(Anchored::Yes);
             if let Some(longest) = &self.longest_match
                 && let Some(end) = longest.search_half(&anchored)

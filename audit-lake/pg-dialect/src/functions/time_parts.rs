@@ -57,6 +57,9 @@ pub(super) const ALL: &[FunctionEntry] = &[
 
 /// Evaluates the most common calls on a timestamp column for the whole column at once. Returns
 /// `None` for any other call. `first_argument` is the zone or field name that precedes `times`.
+///
+/// The calls are `timezone(zone, times)`, `extract(hour FROM times)` and `extract(dow FROM times)`.
+/// After `None`, the caller evaluates the call row by row.
 pub(super) fn try_vectorized_fast_path(
     call: &CallDescriptor,
     first_argument: &str,
@@ -68,7 +71,8 @@ pub(super) fn try_vectorized_fast_path(
     // The name of an overload includes its parameter list.
     let function_name = call.function.name.split('(').next()?;
 
-    // If the zone has one offset throughout the column, it need not be looked up for each row.
+    // Looking up the UTC offset for each row is slow. If the offset does not change between the
+    // column's earliest and latest time, we add the same offset to all rows.
     let to_local_times = |zone: PgTimeZone| -> TimestampMicrosecondArray {
         let time_range = || min(times).zip(max(times));
         let constant_offset = zone.utc_offset_if_constant_between(time_range);
@@ -78,7 +82,8 @@ pub(super) fn try_vectorized_fast_path(
         }
     };
 
-    let numbers: Decimal128Array = match (function_name, first_argument, &call.return_type) {
+    let extracted_fields: Decimal128Array = match (function_name, first_argument, &call.return_type)
+    {
         ("timezone", _, PgType::Timestamp) => {
             let zone = PgTimeZone::parse(first_argument).ok()?;
             return Some(Arc::new(to_local_times(zone)));
@@ -91,7 +96,7 @@ pub(super) fn try_vectorized_fast_path(
         }
         _ => return None,
     };
-    Some(Arc::new(numbers.with_data_type(call.return_type.to_arrow())))
+    Some(Arc::new(extracted_fields.with_data_type(call.return_type.to_arrow())))
 }
 
 /// Returns the day of the week, where Sunday is 0.

@@ -375,10 +375,12 @@ fn interval_to_char<'a>(args: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     }
 
     let mut out = String::new();
+    // Each iteration consumes a pattern, a quoted text or one other character from the template.
     while let Some(letter) = template.chars().next() {
         let pattern = patterns.into_iter().find(|(word, ..)| template.starts_with(word));
 
-        // A repeated last letter, as in `DDD`, makes it a different pattern.
+        // If the pattern's last letter is repeated, the template has a different pattern: `DDD` is
+        // not `DD` followed by `D`. That case reaches the error below.
         if let Some((word, number, digits)) = pattern
             && !template[word.len()..].starts_with(|next| word.ends_with(next))
         {

@@ -40,12 +40,16 @@ impl OptimizerRule for RewriteRule<LogicalPlan> {
 
 /// Returns the rules for one optimizer pass: DataFusion's own, with workarounds around those that
 /// would change a query's result.
+///
+/// A null-safe join key is one for which NULL equals NULL (`IS NOT DISTINCT FROM`). A functional
+/// dependency is DataFusion's note that some columns determine the others.
 pub fn logical_optimizer_rules() -> Vec<LogicalRuleRef> {
     let custom_rule = |name, rewrite| -> LogicalRuleRef { Arc::new(RewriteRule(name, rewrite)) };
     let null_keys_rule =
         || custom_rule("spell_out_null_keys", null_safe_keys_to_filters as fn(_) -> _);
 
-    // DataFusion mishandles null-safe join keys, so they stay filters during the pass.
+    // DataFusion forgets that a key is null-safe when it moves the key between joins. Such keys are
+    // therefore written as join filters for the duration of the pass.
     let mut rules = vec![null_keys_rule()];
     for builtin in Optimizer::new().rules {
         match builtin.name() {
@@ -54,12 +58,14 @@ pub fn logical_optimizer_rules() -> Vec<LogicalRuleRef> {
                 rules.push(builtin);
                 rules.push(null_keys_rule());
             }
-            // This rule can lose a join key, but never a filter.
+            // This rule reorders joins, and can drop a key whose expression reads several tables.
+            // It never drops a filter, so such keys become filters first.
             "eliminate_cross_join" => {
                 rules.push(custom_rule("spell_out_wide_keys", multi_table_keys_to_filters));
                 rules.push(builtin);
             }
-            // Temporary barriers keep filters from being pushed where they would be wrong.
+            // This rule can push a filter too far, for example below an aggregate that returns a
+            // row for empty input. We put a barrier at such places and remove it afterwards.
             "push_down_filter" => {
                 rules.push(custom_rule("fence", add_pushdown_barrier));
                 rules.push(Arc::new(NormalizingPushdown(builtin)));

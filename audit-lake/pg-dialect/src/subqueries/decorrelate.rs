@@ -79,8 +79,11 @@ impl CorrelationDomain {
 }
 
 impl Decorrelator<'_> {
-    /// Joins each row of `left` with its rows from the correlated `plan`. `outer_source` supplies
-    /// the values of the outer references.
+    /// Joins each row of `left` with the rows that the subquery `plan` returns for it.
+    ///
+    /// `plan` may read columns of the outer row, and DataFusion cannot run it once for each row. So
+    /// we collect the distinct values of those columns from `outer_source` (the domain), rewrite
+    /// `plan` to run for all of them at once, and join on those values.
     pub(super) fn join_with_correlated_plan(
         &mut self,
         left: LogicalPlan,
@@ -100,16 +103,20 @@ impl Decorrelator<'_> {
         }
 
         // The domain has one row for each distinct combination of the outer values.
-        let mut columns = Vec::new();
-        let mut values = Vec::new();
+        let mut outer_and_domain_columns = Vec::new();
+        let mut domain_exprs = Vec::new();
         for outer_column in outer_columns {
-            let key = self.new_unique_column();
-            values.push(Expr::Column(outer_column.clone()).alias(&key.name));
-            columns.push((outer_column, key));
+            let domain_column = self.new_unique_column();
+            domain_exprs.push(Expr::Column(outer_column.clone()).alias(&domain_column.name));
+            outer_and_domain_columns.push((outer_column, domain_column));
         }
         let outer_rows = self.types.clone_plan_within_budget(outer_source)?;
-        let domain_plan = Builder::from(outer_rows).project(values)?.distinct()?.build()?;
-        let domain = CorrelationDomain { plan: domain_plan, columns, iteration: None };
+        let domain_plan = Builder::from(outer_rows).project(domain_exprs)?.distinct()?.build()?;
+        let domain = CorrelationDomain {
+            plan: domain_plan,
+            columns: outer_and_domain_columns,
+            iteration: None,
+        };
 
         // Run `plan` for the whole domain, and match each outer row by its values. NULL is a value
         // of the domain like any other, so it must match itself.
@@ -120,8 +127,12 @@ impl Decorrelator<'_> {
             .build()
     }
 
-    /// Rewrites `plan` to run for all rows of the domain at once. The result has the domain's
-    /// columns in addition to its own.
+    /// Rewrites the correlated subquery `plan` so that one execution serves all outer rows.
+    ///
+    /// `domain` is a table of the distinct outer values that the subquery reads. The new plan
+    /// returns the subquery's rows for every domain row, with the domain's columns added so that
+    /// the caller can join on them. The rewrite recurses down to the nodes that read no outer
+    /// value.
     fn decorrelate(
         &mut self,
         plan: LogicalPlan,
@@ -133,7 +144,8 @@ impl Decorrelator<'_> {
             return Builder::from(domain_rows).cross_join(plan)?.build();
         }
 
-        // Make this node's expressions read the domain's columns, without changing their names.
+        // In this node's expressions, replace each outer reference with the matching domain column.
+        // Parent nodes refer to the expressions by name, so the names must not change.
         let plan = optimizer::null_safe_keys_to_filters(plan)?.data;
         let names = NamePreserver::new(&plan);
         let mut exprs = Vec::new();
@@ -182,7 +194,8 @@ impl Decorrelator<'_> {
                 self.decorrelate_aggregate(aggregate, exprs, domain)
             }
             LogicalPlan::RecursiveQuery(query) => self.decorrelate_recursive(query, domain),
-            // This scan reads the previous iteration of a recursive query.
+            // A scan gets here only if it reads the previous iteration of a recursive query. The
+            // rows in `domain.iteration` replace it, because they have the domain's columns.
             LogicalPlan::TableScan(_) if let Some((_, rows)) = &domain.iteration => {
                 Ok(rows.clone())
             }
@@ -264,8 +277,11 @@ impl Decorrelator<'_> {
         left.join_detailed(right, how, (ours, theirs), filter, NullEquality::NullEqualsNull)
     }
 
-    /// Decorrelates an aggregate. Without `GROUP BY`, it returns a row even for domain values that
-    /// have no input rows. `exprs` holds the grouping keys followed by the aggregate calls.
+    /// Rewrites an aggregate in a correlated subquery so that it is computed separately for each
+    /// row of `domain`, the table of distinct outer values that the subquery reads.
+    ///
+    /// `exprs` holds the grouping keys followed by the aggregate calls, already rewritten to read
+    /// the domain's columns.
     fn decorrelate_aggregate(
         &mut self,
         aggregate: &Aggregate,
@@ -281,8 +297,9 @@ impl Decorrelator<'_> {
             return Ok(groups);
         }
 
-        // Domain values without input rows are restored by a left join below. It gives NULL for
-        // them, but a count must be 0.
+        // Without `GROUP BY`, an aggregate returns one row even for empty input, but `groups` has
+        // no row for such a domain value. The left join below adds that row, filled with NULLs.
+        // NULL is wrong for a count, so the output expressions turn it into 0.
         let mut outputs = Vec::new();
         for (expr, (table, field)) in aggregate.aggr_expr.iter().zip(aggregate.schema.iter()) {
             let column = Expr::from((table, field));
@@ -299,20 +316,25 @@ impl Decorrelator<'_> {
         outputs.extend(domain.key_exprs());
 
         let domain_rows = Builder::from(self.types.clone_plan_within_budget(&domain.plan)?);
-        // The groups are already decorrelated, so they need no further rewrite.
+        // The closure lets a caller rewrite the right input. `groups` already has the domain's
+        // columns, so it is passed through.
+        let no_filter = None;
         let joined = self.join_on_domain(
             domain_rows,
             groups,
             domain,
             JoinType::Left,
-            None,
+            no_filter,
             |_, groups, _| Ok(groups),
         )?;
         joined.project(outputs)?.build()
     }
 
-    /// Decorrelates a `WITH RECURSIVE` query. Both of its terms carry the domain's columns, so one
-    /// recursion serves all rows of the domain.
+    /// Rewrites a `WITH RECURSIVE` query in a correlated subquery so that one recursion serves all
+    /// rows of `domain`, the table of distinct outer values that the subquery reads.
+    ///
+    /// The query is `static_term UNION recursive_term`. Both terms get the domain's columns (the
+    /// keys) appended, so that every row records the outer values that it belongs to.
     fn decorrelate_recursive(
         &mut self,
         query: &RecursiveQuery,
@@ -325,7 +347,8 @@ impl Decorrelator<'_> {
         };
         let static_term = decorrelate_term(&query.static_term, domain)?;
 
-        // The work table holds the previous iteration, which now includes the domain's keys.
+        // The recursive term reads the previous iteration from a work table. Those rows now have
+        // the keys too, so we need a new work table with the wider schema.
         let work_schema = Arc::clone(static_term.schema().inner());
         let work_table = CteWorkTable::new(&query.name, work_schema);
         let source = provider_as_source(Arc::new(work_table));
@@ -355,14 +378,19 @@ impl Decorrelator<'_> {
             .build()
     }
 
-    /// Decorrelates `LIMIT`, which applies separately to each domain row and follows the sort
-    /// directly below it.
+    /// Rewrites `LIMIT` and `OFFSET` in a correlated subquery. `domain` is the table of distinct
+    /// outer values that the subquery reads.
+    ///
+    /// The rewritten subquery returns the rows for all domain rows together, but the limit must
+    /// apply to each separately. It therefore becomes a filter on
+    /// `row_number() OVER (PARTITION BY domain columns ORDER BY sort keys)`.
     fn decorrelate_limit(
         &mut self,
         limit: &Limit,
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
         let (skipped_count, last_number) = Self::constant_limit_bounds(limit)?;
+        // If the input is sorted, the numbering must follow that order, so it needs the sort keys.
         let (input, sort_keys) = match self.append_sort_key_columns(&limit.input)? {
             Some(sorted) => sorted,
             None => (LogicalPlan::clone(&limit.input), Vec::new()),

@@ -202,7 +202,8 @@ impl Decorrelator<'_> {
             return Ok(node);
         }
 
-        // Each subquery reads the input again, so the input must always give the same rows.
+        // A correlated subquery reads the input a second time, to collect its outer values. If the
+        // input could differ between reads, it is computed once and stored.
         let rows =
             plan_fixups::materialize_if_nondeterministic(input, MaterializedRows::default())?;
         let mut joined_rows = rows.clone();
@@ -211,6 +212,8 @@ impl Decorrelator<'_> {
         let position =
             if is_filter { SubqueryPosition::Condition } else { SubqueryPosition::Value };
 
+        // Each replaced subquery adds a join to `joined_rows`, while `rows` stays as it is. Parent
+        // nodes refer to the expressions by name, so the names must not change.
         let mut exprs = Vec::new();
         for expr in node.expressions() {
             let name = names.save(&expr);
@@ -219,7 +222,9 @@ impl Decorrelator<'_> {
             exprs.push(name.restore(replaced));
         }
 
-        // If no join was added, the input is read only once, and the original one can stay.
+        // If no join was added, the input is read only once, and the original one can stay. Only a
+        // filter needs the new expressions, because NULL checks may have been added to its `IN`
+        // tests.
         let has_added_join = joined_rows.schema().fields().len() != rows.schema().fields().len();
         if !has_added_join {
             let inputs = node.inputs().into_iter().cloned().collect();
@@ -231,8 +236,11 @@ impl Decorrelator<'_> {
         Builder::from(rewritten).project(column_exprs(&node))?.build()
     }
 
-    /// Replaces the subqueries in `expr` with columns, which it joins onto `joined_rows`. `rows` is
-    /// the same input before any such join.
+    /// Returns `expr` with a column reference in place of each subquery that DataFusion cannot run
+    /// correctly. The join that computes each such column is added to `joined_rows`.
+    ///
+    /// `rows` is the same input before any such join. `position` says whether `expr` is a filter
+    /// condition, where DataFusion can run more kinds of subquery than elsewhere.
     fn replace_subqueries_with_columns(
         &mut self,
         expr: Expr,
@@ -244,7 +252,8 @@ impl Decorrelator<'_> {
             return Ok(expr);
         }
 
-        // Replace nested subqueries first. Only `AND` and `OR` keep their operands in a condition.
+        // Replace the subqueries in the operands first. The operands of `AND` and `OR` still count
+        // as filter conditions, but those of any other expression are plain values.
         let child_position = match &expr {
             Expr::BinaryExpr(binary) if matches!(binary.op, Operator::And | Operator::Or) => {
                 position
@@ -260,7 +269,8 @@ impl Decorrelator<'_> {
         let Some(subquery) = as_subquery(&expr) else { return Ok(expr) };
 
         if can_datafusion_run_subquery(&expr, subquery, rows.schema(), position)? {
-            // DataFusion considers two row values equal even if they contain a NULL.
+            // The subquery stays. In `(a, b) IN (…)`, DataFusion considers two rows equal even if
+            // they contain a NULL, so we add `AND a IS NOT NULL AND b IS NOT NULL`.
             let mut guarded = expr.clone();
             if let Expr::InSubquery(in_subquery) = &expr {
                 for field in row_constructor_fields(&in_subquery.expr).unwrap_or_default() {
@@ -283,9 +293,11 @@ impl Decorrelator<'_> {
         self.subquery_as_aggregate(&expr, plan, rows, joined_rows)
     }
 
-    /// Evaluates `value IN (plan)` with an equijoin onto `joined_rows`, and returns the expression
-    /// for the result. Without a match, the result is NULL if the subquery has rows and either
-    /// `value` or one of the rows is NULL.
+    /// Evaluates `value IN (plan)` by left-joining the subquery's values (its items) onto
+    /// `joined_rows`. Returns the expression that reads the result from the joined rows.
+    ///
+    /// As SQL requires, the result is true if an item matches. Otherwise it is NULL if there are
+    /// items and either `value` or an item is NULL, and false in all other cases.
     fn in_subquery_as_join(
         &mut self,
         value: Expr,
@@ -298,20 +310,22 @@ impl Decorrelator<'_> {
 
         // The subquery is read more than once, and must give the same rows each time.
         let plan = plan_fixups::materialize_if_nondeterministic(plan, MaterializedRows::default())?;
-        let rows = Builder::from(plan);
-        let item = column_exprs(rows.plan()).into_iter().next().unwrap_or_default();
+        let subquery_rows = Builder::from(plan);
+        let item = column_exprs(subquery_rows.plan()).into_iter().next().unwrap_or_default();
 
         // `has_null` tells whether any item is NULL. It is itself NULL if there are no items.
         let has_null_call = bool_or(item.clone().is_null()).alias(has_null_column.name);
-        let has_null_plan = rows.clone().aggregate(Vec::<Expr>::new(), [has_null_call])?.build()?;
+        let has_null_plan =
+            subquery_rows.clone().aggregate(Vec::<Expr>::new(), [has_null_call])?.build()?;
         let has_null = scalar_subquery(has_null_plan.into());
 
         // The items are made distinct, so that the join does not multiply the outer rows.
-        let items = rows.project([item.alias(&match_column.name)])?.distinct()?.build()?;
+        let items = subquery_rows.project([item.alias(&match_column.name)])?.distinct()?.build()?;
         let outer_columns =
             column_exprs(joined_rows).into_iter().chain([value.alias(&value_column.name)]);
         let outer_rows = Builder::from(joined_rows.clone()).project(outer_columns)?;
 
+        // After the left join, `matched_item` is NULL exactly if no item equals the value.
         let value = Expr::Column(value_column);
         let matched_item = Expr::Column(match_column);
         let condition = value.clone().eq(matched_item.clone());
@@ -323,9 +337,9 @@ impl Decorrelator<'_> {
         when(matched_item.is_not_null(), lit(true)).when(is_unknown, null).otherwise(lit(false))
     }
 
-    /// Evaluates the subquery `expr`, whose plan is `plan`, as one row of aggregates for each outer
-    /// row. Joins the aggregates onto `joined_rows`, and returns the expression that reads the
-    /// result. `rows` is the outer input before any such join.
+    /// Evaluates the subquery `expr`, whose plan is `plan`, by reducing its rows to two aggregate
+    /// values for each outer row. Joins those onto `joined_rows`, and returns the expression that
+    /// computes the subquery's result from them. `rows` is the outer input before any such join.
     fn subquery_as_aggregate(
         &mut self,
         expr: &Expr,
@@ -333,8 +347,7 @@ impl Decorrelator<'_> {
         rows: &LogicalPlan,
         joined_rows: &mut LogicalPlan,
     ) -> Result<Expr> {
-        // Reduce the subquery's rows to a result and a check value. The check is the row count or,
-        // for a comparison, whether it is NULL for some row.
+        // What the two aggregates mean depends on the kind of subquery. Each arm below names them.
         let result_column = self.new_unique_column();
         let check_column = self.new_unique_column();
         let (result_call, check_call) =
@@ -343,22 +356,31 @@ impl Decorrelator<'_> {
         let aggregates = Builder::from(plan).aggregate(Vec::<Expr>::new(), calls)?.build()?;
         self.join_aggregates_onto_rows(aggregates, rows, joined_rows)?;
 
-        let result = Expr::Column(result_column);
-        let check = Expr::Column(check_column);
         let null = Expr::default();
         match expr {
-            // A scalar subquery must not return more than one row.
+            // A scalar subquery gives its first value. The internal function `one row` raises an
+            // error if there is more than one row.
             Expr::ScalarSubquery(_) => {
+                let first_value = Expr::Column(result_column);
+                let row_count = Expr::Column(check_column);
                 let context = self.types.expr_context_for(joined_rows.schema());
-                let is_one_row = context.resolve_call("one row", vec![check])?;
-                context.resolve_call("case when", vec![is_one_row, result, null])
+                let is_one_row = context.resolve_call("one row", vec![row_count])?;
+                context.resolve_call("case when", vec![is_one_row, first_value, null])
             }
-            Expr::Exists(test) if test.negated => Ok(not(result.is_true())),
-            Expr::Exists(_) => Ok(result.is_true()),
-            // If no row decides the comparison, it is NULL if any row gave NULL.
+            // For `EXISTS`, the first aggregate is true if there is a row, and NULL otherwise.
+            Expr::Exists(test) => {
+                let has_row = Expr::Column(result_column).is_true();
+                Ok(if test.negated { not(has_row) } else { has_row })
+            }
+            // `IN`, `ANY` and `ALL` remain. One true comparison decides `ANY`, and one false
+            // comparison decides `ALL`. If no row decides, a NULL comparison makes the result NULL.
             _ => {
+                let has_deciding_row = Expr::Column(result_column);
+                let has_null_comparison = Expr::Column(check_column);
                 let is_any = !Self::is_all_comparison(expr);
-                when(result, lit(is_any)).when(check, null).otherwise(lit(!is_any))
+                when(has_deciding_row, lit(is_any))
+                    .when(has_null_comparison, null)
+                    .otherwise(lit(!is_any))
             }
         }
     }
@@ -372,8 +394,12 @@ impl Decorrelator<'_> {
         }
     }
 
-    /// Builds the two aggregate calls that reduce the rows of the subquery `expr`, whose plan is
-    /// `plan`, to a result and a check value.
+    /// Builds the two aggregate calls that summarize the rows of the subquery `expr`, whose plan is
+    /// `plan`. The caller computes the subquery's value from them.
+    ///
+    /// For a scalar subquery or `EXISTS`, they are the first row's value and the row count. For
+    /// `IN`, `ANY` and `ALL`, they tell whether some row decides the comparison, and whether the
+    /// comparison is NULL for some row.
     fn build_result_and_check_calls(
         &self,
         expr: &Expr,
@@ -386,7 +412,8 @@ impl Decorrelator<'_> {
             Expr::InSubquery(test) => (&test.expr, Operator::Eq),
             Expr::SetComparison(test) => (&test.expr, test.op),
             _ => {
-                // The result is the first value, or true for `EXISTS`. The check is the row count.
+                // A scalar subquery or `EXISTS` compares nothing. `EXISTS` ignores the rows'
+                // values, so it uses the constant true.
                 let is_scalar = matches!(expr, Expr::ScalarSubquery(_));
                 let value = if is_scalar { outputs.into_iter().next() } else { None };
                 let result_call = first_value(value.unwrap_or(lit(true)), Vec::new());
@@ -394,28 +421,33 @@ impl Decorrelator<'_> {
             }
         };
 
-        // One false row decides `ALL`, and one true row decides `ANY`. The check tells whether the
-        // comparison is NULL for some row.
-        let holds =
+        // One false comparison decides `ALL`, and one true comparison decides `ANY`.
+        let comparison =
             self.build_subquery_row_comparison(compared, operator, outputs, outer_schema)?;
-        let decides =
-            if Self::is_all_comparison(expr) { not(holds.clone()) } else { holds.clone() };
-        Ok((bool_or(decides), bool_or(holds.is_null())))
+        let decides = if Self::is_all_comparison(expr) {
+            not(comparison.clone())
+        } else {
+            comparison.clone()
+        };
+        Ok((bool_or(decides), bool_or(comparison.is_null())))
     }
 
-    /// Joins a subquery's `aggregates` onto `joined_rows`. `rows` is the outer input before any
-    /// such join.
+    /// Extends each of `joined_rows` with the one row that the subquery plan `aggregates` computes
+    /// for it. `rows` is the outer query's input, and `joined_rows` is that input with the results
+    /// of earlier subqueries joined on.
     fn join_aggregates_onto_rows(
         &mut self,
         aggregates: LogicalPlan,
         rows: &LogicalPlan,
         joined_rows: &mut LogicalPlan,
     ) -> Result<()> {
-        // A compared value may contain the result of another subquery, which only the joined rows
-        // have.
+        // The outer values that `aggregates` reads normally come from `rows`. In
+        // `(SELECT …) IN (SELECT …)`, though, it reads an earlier subquery's result, which only
+        // `joined_rows` has. Such generated columns have names that start with the marker.
         let reads_joined_column =
             outer_refs(&aggregates)?.iter().any(|column| column.name.starts_with(SUFFIX_MARKER));
         let outer_source = if reads_joined_column {
+            // `joined_rows` will be read twice, and must give the same rows both times.
             let shared_rows = MaterializedRows::default();
             *joined_rows =
                 plan_fixups::materialize_if_nondeterministic(joined_rows.clone(), shared_rows)?;
@@ -472,8 +504,12 @@ impl Decorrelator<'_> {
         Ok(comparisons.reduce(combine).unwrap_or_default())
     }
 
-    /// Rewrites a join. Each subquery in its condition is evaluated on the side whose columns it
-    /// references.
+    /// Rewrites a join so that its `ON` condition has no subqueries, and its `LATERAL` input, if
+    /// any, can be run by DataFusion.
+    ///
+    /// A subquery that reads only one side of the join becomes an extra column of that side. One
+    /// that reads both sides moves to a filter above the join, which is equivalent only for an
+    /// inner join.
     fn rewrite_subqueries_in_join(&mut self, join: Join) -> Result<LogicalPlan> {
         let right = Self::remove_lateral_wrappers(&join.right)?;
 
@@ -489,7 +525,7 @@ impl Decorrelator<'_> {
             return Err(unsupported("a subquery that reads both sides in the ON of an outer join"));
         }
 
-        // A subquery that reads both sides moves to a filter above the join.
+        // Split the condition at `AND`. The parts that still have a subquery move above the join.
         let (after_join, in_join): (Vec<_>, Vec<_>) = split_conjunction_owned(filter)
             .into_iter()
             .partition(|condition| reads_both_sides && contains_subquery(condition));
@@ -519,8 +555,11 @@ impl Decorrelator<'_> {
         Ok(input.clone().transform_up(unwrap_subquery)?.data)
     }
 
-    /// Joins the result of each subquery in `filter` onto the side that has all the columns it
-    /// reads. Returns the new filter, and whether a subquery remains because it reads both sides.
+    /// Replaces each subquery in the join condition `filter` with a column, which is computed on
+    /// the join input (one of `sides`) that has all the columns the subquery reads.
+    ///
+    /// A subquery that reads both sides cannot be replaced. Returns the new condition, and true if
+    /// such a subquery remains in it.
     fn move_subqueries_to_sides(
         &mut self,
         filter: Expr,
@@ -531,7 +570,9 @@ impl Decorrelator<'_> {
         let rewritten = filter.transform_up(|part: Expr| {
             let Some(subquery) = as_subquery(&part) else { return Ok(Transformed::no(part)) };
 
-            // Columns of enclosing queries do not count, but results of other subqueries do.
+            // Collect the columns that a side must supply: those of the join, and the results of
+            // subqueries that were already replaced, whose names start with the marker. Any other
+            // column belongs to an enclosing query.
             let mut columns_read = outer_refs(&subquery.subquery)?;
             columns_read.extend(part.column_refs().into_iter().cloned());
             columns_read.retain(|column| {
@@ -546,6 +587,7 @@ impl Decorrelator<'_> {
                 return Ok(Transformed::no(part));
             };
 
+            // The subquery may read this side a second time, and must then see the same rows.
             let shared_rows = MaterializedRows::default();
             let rows = plan_fixups::materialize_if_nondeterministic(side.clone(), shared_rows)?;
             *side = rows.clone();

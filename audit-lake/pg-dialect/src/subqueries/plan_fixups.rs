@@ -23,29 +23,32 @@ use crate::{SUFFIX_MARKER, any_subexpr};
 const ORDER_INDEPENDENT_AGGREGATES: [&str; 7] =
     ["count", "sum", "min", "max", "bool_and", "bool_or", "grouping"];
 
-/// Prepares a plan that is read more than once. Materializes it into `shared_rows` if a second
-/// execution could return different rows.
+/// Makes `plan` safe to read more than once in a statement. If a second execution could return
+/// different rows, as with `random()`, the returned plan runs it once and stores (materializes) its
+/// rows in `shared_rows`. Otherwise `plan` is returned unchanged.
 pub(super) fn materialize_if_nondeterministic(
     plan: LogicalPlan,
     shared_rows: MaterializedRows,
 ) -> Result<LogicalPlan> {
     let mut may_differ = false;
-    let mut own_recursions = Vec::new();
+    let mut recursions_in_plan = Vec::new();
     let mut reads_outer_recursion = false;
     plan.apply_with_subqueries(|node| {
         may_differ |= is_nondeterministic_node(node);
         match node {
-            // A lake table and an already materialized plan always give the same rows.
+            // A lake table (an alias with a schema) and an already materialized plan (an extension
+            // node) always give the same rows, so we skip their children.
             LogicalPlan::SubqueryAlias(table) if table.alias.schema().is_some() => {
                 return Ok(TreeNodeRecursion::Jump);
             }
             LogicalPlan::Extension(_) => return Ok(TreeNodeRecursion::Jump),
-            LogicalPlan::RecursiveQuery(query) => own_recursions.push(query.name.clone()),
+            LogicalPlan::RecursiveQuery(query) => recursions_in_plan.push(query.name.clone()),
             LogicalPlan::TableScan(scan) => {
-                // A scan with an internal name reads the previous iteration of a recursion.
+                // A scan whose name has the marker reads the previous iteration of a
+                // `WITH RECURSIVE` query. If we have not passed that query, it encloses `plan`.
                 let name = scan.table_name.table();
-                let is_own = own_recursions.iter().any(|recursion| recursion == name);
-                reads_outer_recursion |= name.contains(SUFFIX_MARKER) && !is_own;
+                let is_in_plan = recursions_in_plan.iter().any(|recursion| recursion == name);
+                reads_outer_recursion |= name.contains(SUFFIX_MARKER) && !is_in_plan;
             }
             _ => {}
         }
@@ -225,8 +228,11 @@ impl Decorrelator<'_> {
         keys.iter().map(named).unzip()
     }
 
-    /// Returns `plan` with extra columns for its sort keys, together with the keys. Returns `None`
-    /// if its rows are unordered.
+    /// Finds the order of `plan`'s rows, so that a node above it can sort by the same keys.
+    ///
+    /// The keys need not be among `plan`'s output columns. This returns a copy of `plan` that also
+    /// outputs each key as a column, and the keys in terms of those columns. Returns `None` if the
+    /// rows are unordered.
     pub(super) fn append_sort_key_columns(
         &mut self,
         plan: &LogicalPlan,
@@ -253,7 +259,8 @@ impl Decorrelator<'_> {
                 )?;
                 Ok(Some((LogicalPlan::Distinct(Distinct::On(wider)), keys)))
             }
-            // All readers of a materialized plan see the same columns, so number the rows above it.
+            // An extension node stores its rows for several readers, so we cannot add columns
+            // inside it. If its input is ordered, a row number above it serves as the key.
             LogicalPlan::Extension(materialized) => {
                 let is_ordered =
                     self.append_sort_key_columns(materialized.node.inputs()[0])?.is_some();

@@ -7,8 +7,10 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::{expressions, fold_ident, unqualified_builtin_name};
 
-/// Returns the column name for an expression, and whether an enclosing cast or `CASE` keeps that
-/// name.
+/// Returns the name that PostgreSQL gives a select list item without an alias.
+///
+/// The flag is true if an enclosing cast or `CASE` keeps that name, and false if the name is only a
+/// fallback. For example, `price::text` is named `price`, but `1::text` is named `text`.
 fn default_column_name(expr: &Expr) -> (String, bool) {
     // A column or function name survives a cast. A fallback, such as a type name, does not.
     let kept = |name: &str| (name.to_owned(), true);

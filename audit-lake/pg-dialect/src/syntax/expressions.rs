@@ -66,9 +66,11 @@ fn cast(expr: Expr, kind: &str) -> Expr {
     call("::", [expr, string_lit(kind)])
 }
 
-/// Rewrites an expression whose subexpressions have already been rewritten. Most become a named
-/// call, which [`typing`] resolves later. Those on which DataFusion agrees with PostgreSQL stay as
-/// they are.
+/// Rewrites one expression, whose subexpressions have already been rewritten.
+///
+/// DataFusion's rules for types differ from PostgreSQL's, and types are not known yet. Most
+/// expressions therefore become `call(name, arguments)`, a placeholder that [`typing`] resolves
+/// later. Those on which DataFusion agrees with PostgreSQL stay as they are.
 pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
     Ok(match expr {
         Expr::Exists { .. }
@@ -76,7 +78,8 @@ pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
         | Expr::GroupingSets(_)
         | Expr::Cube(_)
         | Expr::Rollup(_) => expr,
-        // A null test on a row constructor applies to each of its fields.
+        // `(a, b) IS NULL` tests each field. The row has already become `call("row", fields)`, so
+        // we take the fields out of that call.
         Expr::IsNull(ref row) | Expr::IsNotNull(ref row)
             if arguments_if_call_to(row, "row").is_some() =>
         {
@@ -84,6 +87,7 @@ pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
             let fields = arguments_if_call_to(row, "row").unwrap_or_default();
             call(name, fields)
         }
+        // Other null tests, truth tests, `AND` and `OR` stay as they are.
         Expr::IsNull(_) | Expr::IsNotNull(_) | Expr::IsUnknown(_) | Expr::IsNotUnknown(_) => expr,
         Expr::IsTrue(_) | Expr::IsNotTrue(_) | Expr::IsFalse(_) | Expr::IsNotFalse(_) => expr,
         Expr::BinaryOp { op: BinaryOperator::And | BinaryOperator::Or, .. } => expr,
@@ -386,11 +390,13 @@ fn row_args_to_json(function: &mut Function) -> bool {
     has_any
 }
 
-/// Rewrites a function call as a named call for [`typing`] to resolve.
+/// Rewrites a function call as `call(name, arguments)`, a placeholder that [`typing`] resolves once
+/// the argument types are known.
 fn rewrite_function_call(mut function: Function) -> Result<Expr> {
     let mut name = unqualified_builtin_name(&function.name)?;
 
-    // Only the functions that build JSON accept a whole row, which they receive in JSON form.
+    // Only the functions that build JSON accept a whole row, as in `to_json(t)`. Such an argument
+    // is converted to JSON here, so `row_to_json` has no row left and becomes `to_json`.
     if is_json_building_function(&name) {
         let has_converted_row = row_args_to_json(&mut function);
         if has_converted_row && name == "row_to_json" {
@@ -404,11 +410,13 @@ fn rewrite_function_call(mut function: Function) -> Result<Expr> {
 
     let arguments = take_plain_arguments(&mut function, &name)?;
 
-    // A set-returning function is evaluated as an array, which is then unnested. A marked name
-    // comes from a function in `FROM`, whose query does the unnesting itself.
+    // A set-returning function is computed by a counterpart that returns its rows as one array. For
+    // a call in `FROM`, an earlier rewrite has prefixed the name with the marker and added its own
+    // `unnest`, so only the array is needed.
     if let Some(unmarked) = name.strip_prefix(SUFFIX_MARKER) {
         return Ok(call(array_function_for(unmarked).unwrap_or(unmarked), arguments));
     }
+    // Anywhere else, we turn the array into rows here.
     if let Some(array_function) = array_function_for(&name) {
         let rows = call("unnest", [call(array_function, arguments)]);
         // Arrays cannot be nested, so `regexp_matches` returns each match as an array literal.
@@ -470,8 +478,11 @@ fn take_plain_arguments(function: &mut Function, name: &str) -> Result<Vec<Expr>
     Ok(arguments)
 }
 
-/// Rewrites an aggregate or window call as `array_agg`, for which DataFusion accepts every clause.
-/// [`typing`] later substitutes the real function.
+/// Rewrites a call of the aggregate or window function `name` as the placeholder
+/// `"aggregate of"(name, array_agg(…))`.
+///
+/// The real function depends on the argument types, so [`typing`] chooses it later. Until then,
+/// `array_agg` carries the arguments and clauses, because DataFusion accepts every clause for it.
 fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Result<Expr> {
     if function.null_treatment.is_some() {
         return Err(unsupported("IGNORE NULLS"));
@@ -502,8 +513,8 @@ fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Resul
             list.clauses.push(FunctionArgumentClause::OrderBy(keys));
         }
 
-        // A number here is a constant. Wrapping the key keeps DataFusion from reading it as a
-        // column position.
+        // In an aggregate, `ORDER BY 1` sorts by a constant, but DataFusion would read a column
+        // position. We prevent that by wrapping each key in the identity function `itself`.
         for clause in &mut list.clauses {
             let FunctionArgumentClause::OrderBy(keys) = clause else { continue };
             for key in keys {

@@ -63,8 +63,9 @@ fn using_or_natural_column_names(
 }
 
 impl SyntaxRewriter {
-    /// Rewrites a table with its joins and returns the resulting scope. `outer_scope` holds the
-    /// earlier items of `FROM`, which `LATERAL` may reference.
+    /// Rewrites a table with its joins, and returns their scope: the table and column names that
+    /// they make visible. `outer_scope` holds the earlier items of `FROM`, which `LATERAL` may
+    /// reference.
     pub(super) fn rewrite_joins(
         &mut self,
         tables: &mut TableWithJoins,
@@ -86,12 +87,14 @@ impl SyntaxRewriter {
                 joined_scope.columns.splice(..0, merged);
                 *constraint = JoinConstraint::On(condition);
             } else {
+                // A written `ON` condition can refer to both sides.
                 self.with_scope(joined_scope.clone(), |rewriter| {
                     rewriter.rewrite_exprs(constraint)
                 })?;
             }
 
-            // An outer join fills the side that has no match with NULLs.
+            // An outer join fills the side that has no match with NULLs. The scopes share their
+            // table entries, so marking `left` or `right` also marks the tables in `joined_scope`.
             if matches!(join_type, JoinType::Right | JoinType::Full) {
                 left.mark_tables_nullable();
             }
@@ -153,15 +156,17 @@ impl SyntaxRewriter {
         Ok((merged, condition))
     }
 
-    /// Rewrites one table, subquery, function or parenthesized join, and returns the scope that it
-    /// provides. `earlier_items` is the scope to its left, which `LATERAL` may reference.
+    /// Rewrites one item of `FROM`: a table, subquery, function or parenthesized join. Returns its
+    /// scope, which is the table and column names that it makes visible to the query.
+    /// `earlier_items` is the scope of the items to its left, which `LATERAL` may reference.
     fn rewrite_table_factor(
         &mut self,
         table: &mut TableFactor,
         earlier_items: &NameScope,
     ) -> Result<NameScope> {
-        // Determine the origin first, because the expansion turns functions and views into
-        // subqueries.
+        // The kind of item decides how its name may be used: for example, only a stored table may
+        // be qualified with a schema. We note the kind now, because the expansion below turns
+        // functions and views into subqueries.
         let mut origin = match table {
             TableFactor::Table { args: None, alias: None, .. } => TableOrigin::Stored,
             TableFactor::Table { args: Some(_), .. }
@@ -171,6 +176,8 @@ impl SyntaxRewriter {
         };
 
         relations::expand_table_function_or_view(table)?;
+        // Find the item's column names and alias. A parenthesized join builds its own scope
+        // instead.
         let (columns, alias) = match table {
             TableFactor::NestedJoin { table_with_joins, alias } => {
                 let Some(alias) = alias.take() else {
@@ -186,6 +193,8 @@ impl SyntaxRewriter {
                     if *lateral { earlier_items.clone() } else { NameScope::default() };
                 let columns = self
                     .with_scope(visible_scope, |rewriter| rewriter.rewrite_query(subquery, None))?;
+                // An earlier rewrite moves the query of `ARRAY(SELECT …)` into `FROM` under this
+                // alias.
                 let is_array_subquery = *alias == Some(relations::array_subquery_alias());
                 if is_array_subquery && columns.len() != 1 {
                     return Err(pg_error(SYNTAX_ERROR, "subquery must return only one column"));
@@ -195,6 +204,7 @@ impl SyntaxRewriter {
             // The only table function that remains is DataFusion's `generate_series`.
             TableFactor::Table { args: Some(_), alias, .. } => (vec!["value".to_owned()], alias),
             TableFactor::Table { name, alias, .. } => {
+                // This also makes `name` unambiguous, and corrects `origin` for a `WITH` query.
                 let columns = self.resolve_relation(name, &mut origin)?;
                 (columns, alias)
             }

@@ -54,8 +54,10 @@ struct SyntaxRewriter {
 }
 
 impl SyntaxRewriter {
-    /// Rewrites a query and returns its columns' names in the plan. `recursion` is the query's
-    /// index among the `WITH` queries, if it may refer to itself.
+    /// Rewrites a query for DataFusion, and returns the names that its columns have in the plan.
+    ///
+    /// If the query is the body of a `WITH RECURSIVE` entry, `recursion` is that entry's index in
+    /// `self.ctes.in_scope`. The entry receives its column names before the query refers to itself.
     fn rewrite_query(
         &mut self,
         query: &mut Query,
@@ -79,8 +81,9 @@ impl SyntaxRewriter {
             other => self.rewrite_query_body(other, recursion)?,
         };
 
-        // The added calls later convert `LIMIT` and `OFFSET` to `bigint` and reject negative
-        // constants.
+        // Types are not known yet, so we wrap `LIMIT` and `OFFSET` in the internal call
+        // `count of rows`. The typing pass replaces it with a cast to `bigint`, and rejects a
+        // negative constant.
         self.rewrite_exprs(&mut query.limit_clause)?;
         if let Some(LimitClause::LimitOffset { limit, offset, .. }) = &mut query.limit_clause {
             if let Some(limit) = limit {
@@ -91,6 +94,7 @@ impl SyntaxRewriter {
             }
         }
 
+        // Leave the query, and take its `WITH` queries out of scope.
         self.depth -= 1;
         self.ctes.in_scope.truncate(outer_cte_count);
         Ok(columns)

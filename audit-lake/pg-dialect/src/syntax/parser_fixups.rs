@@ -29,6 +29,7 @@ pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
             if matches!(**inner, Expr::BinaryOp { op: BinaryOperator::PGExp, .. }) =>
         {
             *expr = take_expr(inner);
+            // The parser gave `-(a ^ b)`. `expr` is now `a ^ b`, and the minus moves onto `a`.
             if let Expr::BinaryOp { left, .. } = expr {
                 let base = Box::new(take_expr(left));
                 **left = Expr::UnaryOp { op: UnaryOperator::Minus, expr: base };
@@ -60,6 +61,7 @@ pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
         {
             named_args_to_positional(function)?
         }
+        // As an argument, `t.*` stands for the whole row of `t`.
         Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
             list.args.iter_mut().try_for_each(wildcard_arg_to_whole_row)?
         }
@@ -70,16 +72,20 @@ pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
         {
             *expr = Expr::Function(build_function_node(&fold_ident(name), []));
         }
+        // In `t.c[1]`, the parser takes `.c` for a field access, although it is part of the
+        // column's name.
         Expr::CompoundFieldAccess { root, access_chain } => {
             split_column_from_fields(root, access_chain)
         }
-        // The operand is a single array, not the rows of a subquery.
+        // In `x = ANY (ARRAY(SELECT …))`, the operand is one array. It becomes a subquery, which
+        // `ANY` would take for a set of rows, so we wrap it in a `coalesce` that has no effect.
         Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }
             if relations::is_array_subquery(right) =>
         {
             **right = Expr::Function(build_function_node("coalesce", [take_expr(right)]));
         }
-        // PostgreSQL would concatenate onto the boolean result of the match.
+        // The parser reads `a ~ b || c` as `a ~ (b || c)`, but PostgreSQL reads `(a ~ b) || c`. We
+        // refuse the expression rather than give a different result.
         Expr::BinaryOp { op, right, .. }
             if op.to_string().contains('~')
                 && matches!(**right, Expr::BinaryOp { op: BinaryOperator::StringConcat, .. }) =>

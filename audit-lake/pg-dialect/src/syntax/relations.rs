@@ -191,7 +191,8 @@ pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<(
         | TableFactor::Derived { sample: Some(_), .. } => return Err(unsupported("TABLESAMPLE")),
         TableFactor::Table { args: None, .. } => qualify_or_expand_catalog_table(table)?,
         TableFactor::Derived { .. } | TableFactor::NestedJoin { .. } => {}
-        // This alias marks a `generate_series` call that an earlier expansion has produced.
+        // The subquery that we generate for `generate_series` calls DataFusion's function of the
+        // same name, under this reserved alias. Expanding that call again would never end.
         TableFactor::Table { alias: Some(alias), .. }
             if alias.name == quoted_ident(SUFFIX_MARKER) => {}
 
@@ -313,8 +314,8 @@ fn table_function_query(
     arguments: &[Expr],
     is_numbered: bool,
 ) -> Result<(Query, Vec<String>)> {
-    // A series with constant bounds is generated without building an array, so it may have any
-    // length.
+    // DataFusion can generate an ascending series of integers without building an array, so that
+    // series may have any length. The bounds must be constants, and a step must be positive.
     if name == "generate_series"
         && !is_numbered
         && let Some(bounds) = arguments.iter().map(as_integer_constant).collect::<Option<Vec<_>>>()
@@ -342,13 +343,17 @@ fn table_function_query(
     Ok((query, vec![String::new()]))
 }
 
-/// Returns the column names of a set-returning function, and an array with each column's values.
-/// Returns `None` if the function is not evaluated in this way.
+/// Describes a set-returning function in `FROM` as one array for each of its columns, which the
+/// caller unnests side by side. Returns the column names and the array expressions, or `None` if
+/// the function is not evaluated in this way.
+///
+/// An empty column name means that the column is named after the table.
 fn column_names_and_arrays(
     name: &str,
     arguments: &[Expr],
 ) -> Option<(Vec<&'static str>, Vec<Expr>)> {
-    // The marker in the function's name asks for the array instead of the rows.
+    // With the marker before its name, a set-returning function is later rewritten to return one
+    // array instead of rows.
     let array_call = |name: &str| {
         Expr::Function(build_function_node(&format!("{SUFFIX_MARKER}{name}"), arguments.to_vec()))
     };
@@ -358,6 +363,8 @@ fn column_names_and_arrays(
             Some((vec!["unnest"; arguments.len()], arguments.to_owned()))
         }
         "unnest" => Some((vec![""], arguments.to_owned())),
+        // `json_each` and its variants have two columns. Their own array holds only the values, so
+        // the keys come from `json_object_keys` or `jsonb_object_keys`.
         _ if name.starts_with("json") && name.contains("_each") => {
             let json_type = name.split('_').next().unwrap_or(name);
             let keys = array_call(&format!("{json_type}_object_keys"));

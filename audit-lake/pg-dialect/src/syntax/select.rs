@@ -138,7 +138,9 @@ impl SyntaxRewriter {
         Ok(items.plan_names)
     }
 
-    /// Rewrites all clauses except `FROM`. Removes the select list from `select` and returns it.
+    /// Resolves the names and rewrites the expressions in all clauses of a `SELECT` except `FROM`,
+    /// whose visible names are in `from`. Returns the select list, and leaves `select.projection`
+    /// empty for the caller to fill.
     fn rewrite_clauses_except_from(
         &mut self,
         select: &mut Select,
@@ -153,7 +155,9 @@ impl SyntaxRewriter {
         }
         let items = SelectList::new(columns, from);
 
-        // Take out `DISTINCT` and `GROUP BY`, whose keys are resolved by their own rules.
+        // The keys of `DISTINCT ON` and `GROUP BY` can name a select list item by alias or
+        // position. We take them out of `select` so that `rewrite_exprs` skips them, and put them
+        // back at the end.
         let mut distinct = select.distinct.take();
         let group_keys = self.take_and_rewrite_group_keys(select, &items, from)?;
 
@@ -251,8 +255,8 @@ impl SyntaxRewriter {
         item: SelectItem,
         from: &NameScope,
     ) -> Result<Vec<ScopeColumn>> {
-        // The name depends on the expression as it was written, so it is derived before the
-        // rewrite.
+        // An item without an alias is named after its expression as written, so we derive the name
+        // before the rewrite. A wildcard has no name of its own.
         let name = match column_names::item_name_and_expr(&item) {
             Some((name, _)) => client_column_name(&name).to_owned(),
             None => String::new(),
@@ -262,7 +266,8 @@ impl SyntaxRewriter {
             SelectItem::UnnamedExpr(mut value)
             | SelectItem::ExprWithAlias { expr: mut value, .. } => {
                 self.rewrite_exprs(&mut value)?;
-                // DataFusion would type a bare integer literal as `bigint`.
+                // DataFusion would type a bare integer literal as `bigint`. We wrap literals in the
+                // identity function `itself`, so that they are typed by PostgreSQL's rules.
                 if matches!(value, Expr::Value(_)) {
                     value = call("itself", [value]);
                 }

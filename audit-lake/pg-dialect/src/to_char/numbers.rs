@@ -100,8 +100,11 @@ impl NumberPattern {
         Ok(pattern)
     }
 
-    /// Parses the next element of a pattern and returns the rest. Returns `None` if the element is
-    /// not supported at this position.
+    /// Parses the next element of a `to_char` number pattern such as `FM9,990.00`, and records it
+    /// in `self`. Returns the rest of `text`, or `None` if the element is not supported here.
+    ///
+    /// `9` and `0` are digit positions, `,` or `G` is a group separator, `.` or `D` is the decimal
+    /// point, and `S` is a plus or minus sign. Other text is printed before or after the number.
     fn parse_next_pattern_element<'p>(&mut self, text: &'p str) -> Option<&'p str> {
         // Signs and literal text go before the number until the first digit has been seen.
         let has_digits = !self.integer_part.is_empty() || self.fraction.is_some();
@@ -171,6 +174,9 @@ impl NumberPattern {
         let space = if self.is_padded { " " } else { "" };
         let minus_or_space = if decimal.negative { "-" } else { space };
         let plus_or_minus = if decimal.negative { "-" } else { "+" };
+        // `Minus` is the default, which marks only negative numbers. `Before` and `After` come from
+        // the pattern `S`, which always prints a sign. `First` and `Last` come from `MI`, which
+        // prints a minus in a fixed position.
         let signed_number = match self.sign {
             SignPosition::Minus => format!("{blanks}{minus_or_space}{digits}"),
             SignPosition::Before => format!("{blanks}{plus_or_minus}{digits}"),
@@ -193,11 +199,15 @@ impl NumberPattern {
     /// Writes the digits of `decimal` into the pattern's positions, without a sign.
     /// `digit_positions` is the number of positions before the decimal point, and must be enough
     /// for the number.
+    ///
+    /// In a `to_char` pattern, `0` always prints a digit, while `9` may omit an insignificant zero.
+    /// Padding is on unless the pattern has `FM`.
     fn format_digits(&self, decimal: &DecimalDigits, digit_positions: usize) -> String {
         let (mut out, has_integer_digit) = self.format_integer_part(decimal, digit_positions);
 
-        let Some(places) = &self.fraction else {
-            // If there is no digit at all, the last blank becomes a 0.
+        let Some(fraction_pattern) = &self.fraction else {
+            // The pattern has no decimal point. Zero in a pattern such as `999` has given only
+            // blanks, so the last blank becomes a 0.
             if !has_integer_digit && !out.is_empty() {
                 out.pop();
                 out.push('0');
@@ -208,9 +218,11 @@ impl NumberPattern {
         // Without padding, trailing zeros are dropped where the pattern has a `9`.
         let mut fraction = decimal.fraction.clone();
         if !self.is_padded {
-            while fraction.ends_with('0') && places.get(fraction.len() - 1) == Some(&'9') {
+            while fraction.ends_with('0') && fraction_pattern.get(fraction.len() - 1) == Some(&'9')
+            {
                 fraction.pop();
             }
+            // Zero would now print as a bare point, so it becomes `0.`.
             if !has_integer_digit && fraction.is_empty() {
                 out.push('0');
             }
@@ -221,6 +233,9 @@ impl NumberPattern {
 
     /// Fills the pattern's `digit_positions` before the decimal point, and its group separators.
     /// Returns the text, and whether it has any digit.
+    ///
+    /// The number is right-aligned. A position to the left of it is blank, unless the pattern has a
+    /// `0` at or before that position. For example, 42 in `9099` gives ` 042`.
     fn format_integer_part(
         &self,
         decimal: &DecimalDigits,
@@ -231,7 +246,7 @@ impl NumberPattern {
         let mut positions_left = digit_positions;
         let mut has_digit = false;
 
-        // Positions stay blank until the number's first digit or the pattern's first `0`.
+        // A separator is printed only after a digit.
         for place in &self.integer_part {
             if *place == ',' {
                 out.push(if has_digit { ',' } else { ' ' });
@@ -240,8 +255,13 @@ impl NumberPattern {
 
             let is_inside_number = positions_left <= decimal.integer_part.len();
             has_digit |= is_inside_number || *place == '0';
-            let filler = if has_digit { '0' } else { ' ' };
-            out.push(if is_inside_number { digits.next().unwrap_or('0') } else { filler });
+            if is_inside_number {
+                out.push(digits.next().unwrap_or('0'));
+            } else if has_digit {
+                out.push('0');
+            } else {
+                out.push(' ');
+            }
             positions_left -= 1;
         }
         (out, has_digit)

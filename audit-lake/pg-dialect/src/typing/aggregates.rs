@@ -91,8 +91,11 @@ struct AggregateInput<'t> {
 }
 
 impl ExprContext<'_> {
-    /// Resolves a call to the aggregate or window function `name`. `carrier` is the placeholder
-    /// call that holds its arguments and clauses.
+    /// Builds the typed call of the aggregate or window function `name`.
+    ///
+    /// The syntax pass did not know the argument types, so it had DataFusion plan the call as
+    /// `array_agg`. `carrier` is that stand-in. Only its arguments and clauses (`DISTINCT`,
+    /// `FILTER`, `ORDER BY` and `OVER`) are used.
     pub(super) fn resolve_aggregate(self, name: &str, carrier: Expr) -> Result<Expr> {
         let (arguments, is_distinct, filter, order, mut window) = match carrier {
             Expr::AggregateFunction(AggregateFunction { params, .. }) => {
@@ -108,7 +111,8 @@ impl ExprContext<'_> {
             _ => return Err(self.undefined_function_error(name, &[])),
         };
 
-        // PostgreSQL would evaluate an aggregate that reads only outer columns in the outer query.
+        // If an aggregate in a subquery reads only columns of the outer query, PostgreSQL computes
+        // it over the outer query's rows. We do not implement that, so we refuse it.
         let inputs =
             || arguments.iter().chain(filter.as_deref()).chain(order.iter().map(|key| &key.expr));
         if window.is_none()
@@ -120,6 +124,7 @@ impl ExprContext<'_> {
             )));
         }
 
+        // Apply PostgreSQL's type rules to the clauses and the arguments.
         if let Some(window) = &mut window {
             self.resolve_window_order(window)?;
         }
@@ -133,15 +138,17 @@ impl ExprContext<'_> {
             )?);
         }
 
-        let rows = AggregateInput { context: self, is_distinct, filter, order, window };
+        // An aggregate may be called with or without `OVER`, but a function such as `rank` needs
+        // it.
+        let clauses = AggregateInput { context: self, is_distinct, filter, order, window };
         if !WINDOW_FUNCTIONS.contains(&name) {
-            return rows.build_aggregate(name, typed_arguments);
+            return clauses.build_aggregate(name, typed_arguments);
         }
-        if rows.window.is_none() {
+        if clauses.window.is_none() {
             let message = format!("window function {name} requires an OVER clause");
             return Err(pg_error(INVALID_STATEMENT, message));
         }
-        rows.build_window_call(name, typed_arguments)
+        clauses.build_window_call(name, typed_arguments)
     }
 
     /// Converts the `ORDER BY` keys of a window so that DataFusion orders them as PostgreSQL does.
@@ -283,8 +290,9 @@ impl AggregateInput<'_> {
                 self.datafusion_call(name, &[value.clone(), offset])
             }
             ("lag" | "lead", [value, offset, default]) => {
-                // DataFusion accepts only a constant as the default value, so this becomes `CASE
-                // WHEN has_row THEN shifted ELSE default END`.
+                // DataFusion accepts only a constant as the default value, so we build
+                // `CASE WHEN has_row THEN shifted ELSE default END`. Shifting the constant true
+                // gives NULL exactly if there is no row at that offset.
                 let has_row = self.datafusion_call(name, &[lit(true), constant_count(offset)?])?;
                 let shifted =
                     self.datafusion_call(name, &[value.clone(), constant_count(offset)?])?;
@@ -319,6 +327,9 @@ impl AggregateInput<'_> {
 
     /// Builds the aggregate `name` from DataFusion's aggregates, with PostgreSQL's result type. The
     /// case is chosen by the name, the arguments and their types.
+    ///
+    /// `kinds` holds the argument types. `datafusion_call` builds one of DataFusion's aggregates
+    /// with this call's `DISTINCT`, `FILTER` and `OVER` clauses.
     fn build_aggregate(&self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
         let context = self.context;
         let kinds = self.context.types_of(&arguments)?;
@@ -357,7 +368,8 @@ impl AggregateInput<'_> {
                 self.datafusion_call(name, &arguments)
             }
             ("bool_and" | "every" | "bool_or", _, [PgType::Bool]) => {
-                // In a window, DataFusion's versions cannot retract rows that leave the frame.
+                // In a window, DataFusion's versions cannot remove rows that leave the frame. False
+                // sorts before true, so `max` and `min` give the same results.
                 let function = match (name, &self.window) {
                     ("bool_or", Some(_)) => "max",
                     ("bool_or", None) => "bool_or",
@@ -515,41 +527,51 @@ impl AggregateInput<'_> {
 
     /// Builds an ordered-set aggregate: `mode`, `percentile_disc` or `percentile_cont`. The values
     /// are collected into a sorted array, from which the result is picked.
+    ///
+    /// The call is `name(fraction) WITHIN GROUP (ORDER BY value)`. `arguments` holds the fraction,
+    /// and `self.order` holds the value to aggregate.
     fn build_ordered_set_agg(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         let context = self.context;
         let [written_key] = &self.order[..] else {
             return Err(context.undefined_function_error(name, &arguments));
         };
 
-        let kind = context.type_of(&written_key.expr)?;
+        // An interval is ordered by its length, so its sort key differs from its value. We
+        // aggregate the keys of the non-NULL values, and `sort_key_to_value` converts the result
+        // back.
+        let value_type = context.type_of(&written_key.expr)?;
         let key = written_key.with_expr(context.sort_key(written_key.expr.clone())?);
         let ascending = true;
-        let rows = Self { order: Vec::new(), ..self.non_null_rows_sorted_by(&key.expr, ascending) };
+        let non_null_rows =
+            Self { order: Vec::new(), ..self.non_null_rows_sorted_by(&key.expr, ascending) };
 
         // Only `mode` has no argument.
         let Some(fraction) = arguments.pop() else {
-            let mode = context.build_call("mode of", vec![rows.build_sorted_array(&key)?])?;
-            return self.sort_key_to_value(mode, &kind);
+            let mode =
+                context.build_call("mode of", vec![non_null_rows.build_sorted_array(&key)?])?;
+            return self.sort_key_to_value(mode, &value_type);
         };
+        // An array of fractions gives an array of percentiles.
         if context.type_of(&fraction)?.element_type().is_some() {
             return self.build_percentile_array(name, fraction);
         }
 
         let fraction = self.require_constant_fraction(name, fraction)?;
-        let count = rows.datafusion_call("count", std::slice::from_ref(&key.expr))?;
+        let count = non_null_rows.datafusion_call("count", std::slice::from_ref(&key.expr))?;
         let count = cast(count, PgType::Float8.to_arrow());
         let percentile = if name == "percentile_disc" {
-            rows.build_discrete_percentile(&key, count, fraction.float())?
-        } else if kind.is_number() || kind == PgType::Interval {
-            rows.build_continuous_percentile(&key, count, fraction.float())?
+            non_null_rows.build_discrete_percentile(&key, count, fraction.float())?
+        } else if value_type.is_number() || value_type == PgType::Interval {
+            non_null_rows.build_continuous_percentile(&key, count, fraction.float())?
         } else {
             return Err(
                 context.undefined_function_error(name, std::slice::from_ref(&written_key.expr))
             );
         };
 
-        // A NULL fraction gives NULL.
-        let answer = self.sort_key_to_value(percentile, &kind)?;
+        // A NULL fraction gives NULL, so the result is
+        // `CASE WHEN has_fraction THEN answer ELSE NULL END`.
+        let answer = self.sort_key_to_value(percentile, &value_type)?;
         let has_fraction = lit(!fraction.is_null());
         let has_operand = false;
         context.build_case(vec![has_fraction, answer, Expr::default()], has_operand)

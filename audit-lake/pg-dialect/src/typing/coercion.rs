@@ -273,7 +273,7 @@ impl ExprContext<'_> {
         };
 
         // `unknown` and internal names such as `numeric.2` are not valid in a cast.
-        let to = match PgType::from_name(name) {
+        let target_type = match PgType::from_name(name) {
             Some(kind) if kind != PgType::Unknown && !name.contains('.') => kind,
             _ => {
                 let message = format!(
@@ -284,16 +284,17 @@ impl ExprContext<'_> {
             }
         };
 
-        // A cast to an OID alias type such as `regclass` accepts a number or an object's name.
-        if name.starts_with("reg") && to == PgType::Oid {
+        // `regclass` and the other `reg…` types are OIDs that can also be written as an object's
+        // name. The internal function `number as` finds the OID for either form.
+        if name.starts_with("reg") && target_type == PgType::Oid {
             let is_integer = self.type_of(&expr)?.is_integer();
             let expr = if is_integer { self.coerce(expr, &PgType::Oid)? } else { expr };
             return self.build_call("number as", vec![lit(name), expr]);
         }
 
-        let prepared = self.prepare_cast_operand(expr, &to)?;
-        let converted = self.coerce(prepared, &to)?;
-        self.apply_type_modifiers(converted, &to, name, &modifiers, type_name)
+        let prepared = self.prepare_cast_operand(expr, &target_type)?;
+        let converted = self.coerce(prepared, &target_type)?;
+        self.apply_type_modifiers(converted, &target_type, name, &modifiers, type_name)
     }
 
     /// Adjusts the two kinds of operand that an explicit cast to `to` treats specially.

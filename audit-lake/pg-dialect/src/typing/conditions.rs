@@ -339,6 +339,7 @@ impl ExprContext<'_> {
 
         // If the items are known during planning, compare with them as a list.
         if let Some(array) = self.constant_value(&list)? {
+            // A NULL array gives the same result as a comparison with NULL.
             if matches!(array, PgValue::Null) {
                 let null = typed_literal(&PgValue::Null, item_type)?;
                 return self.resolve_predicate_call(operator, vec![value, null]);
@@ -349,6 +350,8 @@ impl ExprContext<'_> {
             }
             return self.build_any_all_over_list(operator, value, items, is_any);
         }
+        // The items of `ARRAY[a, b]` are known too, even if they are not constants. That
+        // constructor has already become a call of the internal function `array`.
         if let Some((_, items)) = as_dispatch_udf_call(&list)
             && call_descriptor(&list).starts_with("array(")
         {
@@ -369,6 +372,9 @@ impl ExprContext<'_> {
         rows: &Subquery,
         is_any: bool,
     ) -> Result<Expr> {
+        // `value` may be a row such as `(a, b)`. Each of its fields is paired with a column of the
+        // subquery, and each pair is converted to comparable keys. The outer keys come from
+        // `value`, and the inner keys from the subquery.
         let pairs = Self::pair_values_with_columns(value, rows)?;
         let op = parse_comparison_operator(operator)
             .ok_or_else(|| unsupported(format!("{operator} with the rows of a subquery")))?;
@@ -501,6 +507,9 @@ impl ExprContext<'_> {
 
     /// Builds `AND` or `OR` with short-circuit behavior. In `n <> 0 AND 10 / n > 1`, PostgreSQL
     /// skips the division if the first condition is false, but DataFusion would not.
+    ///
+    /// If `right` can fail, it is wrapped in a `CASE` that evaluates it only where its value
+    /// matters. The `CASE` tests copies of conditions from `left`, which are called guards.
     pub(super) fn short_circuit_and_or(
         self,
         left: Expr,
@@ -521,8 +530,8 @@ impl ExprContext<'_> {
             return Ok(binary_expr(left, op, right));
         }
 
-        // The guards repeat conditions of the left side. The right side becomes
-        // `CASE WHEN the guards have not decided the result THEN right END`.
+        // A false guard decides `AND`, and a true guard decides `OR`. The right side becomes
+        // `CASE WHEN is_undecided THEN right ELSE NULL END`.
         let guards = self.copy_guard_conditions(&left, op, &right)?;
         if !guards.is_empty() {
             let is_or = !is_and;

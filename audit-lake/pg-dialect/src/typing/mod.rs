@@ -201,8 +201,11 @@ impl ExprContext<'_> {
         }
     }
 
-    /// Resolves a function, an operator, or one of the internal calls that [`super::syntax`]
-    /// generates.
+    /// Builds the typed expression for the call `name(arguments)`, by PostgreSQL's rules.
+    ///
+    /// The [`super::syntax`] pass writes nearly every construct as a call, so `name` is a function,
+    /// an operator, or an internal name such as `case when`. This handles the special cases, and
+    /// passes all others on. `mem::take` only moves an argument out of the slice.
     pub(super) fn resolve_call(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         const INVALID_ROW_COUNT: SqlState = SqlState("2201W");
 
@@ -211,11 +214,15 @@ impl ExprContext<'_> {
         }
 
         match (name, &mut arguments[..]) {
+            // The identity function, which the syntax pass uses to hide an expression from
+            // DataFusion.
             ("itself", [expr]) => Ok(std::mem::take(expr)),
+            // A column of the result that is sent to the client.
             ("shown", [expr]) => self.format_result_column(std::mem::take(expr)),
             ("::", [expr, kind]) => {
                 self.build_explicit_cast(std::mem::take(expr), literal_text(kind))
             }
+            // The value of `LIMIT` or `OFFSET`.
             ("count of rows", [count]) => match self.constant_value(count)? {
                 Some(count) if count.float() < 0.0 => {
                     Err(pg_error(INVALID_ROW_COUNT, "LIMIT and OFFSET must not be negative"))
@@ -229,12 +236,15 @@ impl ExprContext<'_> {
             (WHOLE_ROW_PLACEHOLDER, _) => {
                 Err(unsupported("a whole row here; name its columns, or write to_json(t)"))
             }
+            // The column that `JOIN … USING` merges from the two sides.
             ("left of" | "right of" | "either of", [_, _]) => {
                 self.build_join_using_column(name, arguments)
             }
+            // An aggregate or window function. `carrier` holds its arguments and clauses.
             ("aggregate of", [name, carrier]) => {
                 self.resolve_aggregate(literal_text(name), std::mem::take(carrier))
             }
+            // `case of` is the form with an operand, `CASE x WHEN …`.
             ("case when" | "case of", _) => self.build_case(arguments, name == "case of"),
             ("coalesce" | "greatest" | "least", [_, ..]) => {
                 self.resolve_coalesce_like(name, arguments)
@@ -360,26 +370,32 @@ impl ExprContext<'_> {
         pg_error(UNDEFINED_FUNCTION, text)
     }
 
-    /// Resolves a call to a function in the [`functions`] tables.
+    /// Builds a call of an ordinary function from the [`functions`] tables. Chooses the overload of
+    /// `name` that fits the argument types, and converts the arguments to its parameter types.
     fn build_call(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
-        let kinds = self.types_of(&arguments)?;
-        let function = functions::resolve_overload(name, &kinds)
+        let argument_types = self.types_of(&arguments)?;
+        let function = functions::resolve_overload(name, &argument_types)
             .ok_or_else(|| self.undefined_function_error(name, &arguments))?;
-        let item_type = Self::shared_element_type(function, &kinds)
+        // A function such as `array_append` works for any element type, on which its `List` and
+        // `Item` parameters must agree.
+        let item_type = Self::shared_element_type(function, &argument_types)
             .ok_or_else(|| self.undefined_function_error(name, &arguments))?;
 
         // Convert each argument to the type of its parameter.
         let mut coerced = Vec::new();
-        for (index, (argument, kind)) in arguments.into_iter().zip(kinds).enumerate() {
+        for (index, (argument, argument_type)) in
+            arguments.into_iter().zip(argument_types).enumerate()
+        {
             let argument = match function.param_type(index) {
                 Some(SignatureType::Kind(wanted)) => self.coerce(argument, wanted)?,
                 Some(SignatureType::List) => {
                     self.coerce(argument, &item_type.clone().array_type())?
                 }
                 Some(SignatureType::Item) => self.coerce(argument, &item_type)?,
-                // A parameter of any type receives an untyped literal as text, and an OID alias as
-                // its name. The privilege functions take the OID itself.
-                _ if kind == PgType::Unknown => self.coerce(argument, &PgType::Text)?,
+                // The remaining parameters accept any type. They receive an untyped literal as
+                // text, and a value such as `x::regclass` as the object's name. The privilege
+                // functions (`has_…`) take the OID itself.
+                _ if argument_type == PgType::Unknown => self.coerce(argument, &PgType::Text)?,
                 _ if name.starts_with("has_") => argument,
                 _ => self.oid_alias_to_name(argument)?,
             };
@@ -387,6 +403,7 @@ impl ExprContext<'_> {
         }
 
         let result_type = self.infer_function_result_type(function, &coerced, item_type)?;
+        // A `Rows` function is implemented in this crate, and an `Engine` function by DataFusion.
         match function.entry.body {
             FunctionImpl::Rows(_) => {
                 Ok(self.build_dispatch_udf_call(function, result_type, coerced))
@@ -446,6 +463,11 @@ impl ExprContext<'_> {
 
     /// Returns a function's result type for these arguments. `item` is the element type that its
     /// array and element parameters share.
+    ///
+    /// In PostgreSQL, each `numeric` value has its own scale (number of decimal places). Here a
+    /// column has one scale for all rows, so most cases below choose that scale during planning.
+    /// `PgType::NUMERIC` has `QUOTIENT_SCALE`, the scale used for inexact results such as a
+    /// division.
     fn infer_function_result_type(
         self,
         function: &FunctionOverload,
@@ -455,9 +477,8 @@ impl ExprContext<'_> {
         // The number of digits that a long product keeps free before the decimal point.
         const PRODUCT_INTEGER_DIGITS: u8 = 8;
 
-        // A `numeric` column has one scale for all rows, which is derived from the arguments.
-        let kinds = self.types_of(arguments)?;
-        let widest_scale = kinds.iter().map(PgType::scale).max().unwrap_or(0);
+        let argument_types = self.types_of(arguments)?;
+        let widest_scale = argument_types.iter().map(PgType::scale).max().unwrap_or(0);
         let quotient_scale = widest_scale.max(QUOTIENT_SCALE);
         let item =
             if matches!(item, PgType::Numeric(_)) { PgType::Numeric(widest_scale) } else { item };
@@ -471,14 +492,15 @@ impl ExprContext<'_> {
             }
             SignatureType::Kind(kind) => kind.clone(),
             SignatureType::Any | SignatureType::Same => {
-                kinds.first().cloned().unwrap_or(PgType::Unknown)
+                argument_types.first().cloned().unwrap_or(PgType::Unknown)
             }
             SignatureType::Item => item,
             SignatureType::List => item.array_type(),
-            // A product needs the sum of the scales, within the digits that are available. If a
-            // factor already has the scale of a quotient, the widest scale is used instead.
-            SignatureType::Product if !kinds.contains(&PgType::NUMERIC) => {
-                let mut scale: u8 = kinds.iter().map(PgType::scale).sum();
+            // An exact product needs the sum of its factors' scales. A large sum is capped, so that
+            // digits remain before the decimal point. If a factor already has the scale of a
+            // quotient, the next arm applies instead.
+            SignatureType::Product if !argument_types.contains(&PgType::NUMERIC) => {
+                let mut scale: u8 = argument_types.iter().map(PgType::scale).sum();
                 if scale > QUOTIENT_SCALE {
                     let capped_scale = scale.min(DIGITS_MAX - PRODUCT_INTEGER_DIGITS);
                     scale = capped_scale.max(quotient_scale);
@@ -501,7 +523,7 @@ impl ExprContext<'_> {
                 if let Some(argument) = arguments.first()
                     && let Some(field) = self.as_string_constant(argument)?
                 {
-                    PgType::Numeric(extracted_field_scale(&field, kinds.get(1)))
+                    PgType::Numeric(extracted_field_scale(&field, argument_types.get(1)))
                 } else {
                     PgType::Numeric(QUOTIENT_SCALE)
                 }
@@ -523,7 +545,9 @@ impl ExprContext<'_> {
         results.extend(arguments.pop());
         results = self.coerce_to_common_type(results)?;
 
-        // An operand is compared with each `WHEN` value, so it is converted together with them.
+        // In `CASE x WHEN …`, the operand `x` is compared with each `WHEN` value, so all need one
+        // type. It becomes the first element of `whens` for the conversion, and is taken out again
+        // below. Without an operand, each `WHEN` is a boolean condition.
         whens = match operand {
             Some(operand) => {
                 whens.insert(0, operand);
@@ -542,6 +566,7 @@ impl ExprContext<'_> {
             results = results.into_iter().map(|truth| cast(truth, DataType::Int8)).collect();
         }
 
+        // Take the operand and the `ELSE` value out again, and pair up what remains.
         let typed_operand = has_operand.then(|| Box::new(whens.remove(0)));
         let otherwise = results.pop().map(Box::new);
         let mut branches = Vec::new();

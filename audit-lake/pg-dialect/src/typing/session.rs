@@ -18,6 +18,8 @@ const PARAMETERS_MAX: usize = u16::MAX as usize;
 impl ExprContext<'_> {
     /// Resolves a function that reads the session's state, such as `now()` or `current_user`.
     /// Returns `None` if `name` is not such a function.
+    ///
+    /// The state is known during planning, so most of these functions become constants.
     pub(super) fn resolve_session_function(
         self,
         name: &str,
@@ -50,7 +52,8 @@ impl ExprContext<'_> {
             }
             ("session_scope", []) => text(identity.scope.as_deref()),
             ("current_database" | "current_catalog", []) => {
-                // The client chooses this name freely, so it is recorded with the query.
+                // The client chooses this name freely, and it can affect the query's result. Unless
+                // it is the default, we record it for the query's audit record.
                 if identity.database != DATABASE {
                     self.record_setting_read("current_database", &identity.database);
                 }
@@ -73,6 +76,7 @@ impl ExprContext<'_> {
                 self.plan_current_setting(name, may_miss)
             }
             ("set_config", [name, value, is_local]) => self.plan_set_config(name, value, is_local),
+            // The syntax pass writes a parameter such as `$1` as this internal call.
             ("parameter of", [name]) => self.resolve_parameter(literal_text(name)),
             _ => return Ok(None),
         };
@@ -88,6 +92,9 @@ impl ExprContext<'_> {
 
     /// Plans `current_setting(name)` from the settings that the statement runs with. If `may_miss`
     /// is true, an unknown name gives NULL instead of an error.
+    ///
+    /// A setting can affect the query's result, so each one that may be read is recorded for the
+    /// query's audit record.
     fn plan_current_setting(self, name: &Expr, may_miss: bool) -> Result<Expr> {
         let settings = &self.types.statement.settings;
         let name = self.coerce(name.clone(), &PgType::Text)?;

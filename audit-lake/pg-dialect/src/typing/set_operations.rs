@@ -22,6 +22,9 @@ use crate::values::PgType;
 use crate::{SUFFIX_MARKER, any_subexpr, optimizer, subqueries, syntax};
 
 impl RelationPlanner for TypeResolver {
+    /// Plans one item of `FROM`. DataFusion calls this hook before it plans the item itself.
+    ///
+    /// Returns `Planned` with the finished plan, or `Original` to leave the item to DataFusion.
     fn plan_relation(
         &self,
         mut relation: TableFactor,
@@ -34,20 +37,23 @@ impl RelationPlanner for TypeResolver {
         };
 
         let mut plan = match relation {
-            // DataFusion would resolve the column types of these subqueries too late.
+            // The branches of a set operation and the rows of `VALUES` need common column types.
+            // DataFusion would choose those too late for our type rules, so we plan them here.
             TableFactor::Derived { subquery, .. }
                 if matches!(*subquery.body, SetExpr::SetOperation { .. } | SetExpr::Values(_)) =>
             {
                 self.plan_set_expr(*subquery.body, context)?
             }
-            // Every table in `FROM` has an alias. `context.plan` calls this method again without
-            // the alias, and the last arm then leaves the table to DataFusion.
+            // DataFusion can plan any other item, but we must correct its plan below.
+            // `context.plan` calls this hook again. The alias is gone by then, so that call takes
+            // the last arm and does not recurse further.
             table if alias.is_some() => context.plan(table)?,
             other => return Ok(RelationPlanning::Original(Box::new(other))),
         };
 
-        // DataFusion's functional dependencies can be wrong. They are cleared this early because it
-        // already uses them while it plans aggregates and windows.
+        // DataFusion's functional dependencies, which say that some columns determine the others,
+        // can be wrong. We clear them now, because it already uses them to plan aggregates and
+        // windows.
         if !plan.schema().functional_dependencies().is_empty() {
             plan = plan.transform_up(optimizer::clear_functional_deps)?.data;
         }

@@ -25,8 +25,12 @@ pub(crate) fn can_cast(from: &PgType, to: &PgType) -> bool {
     }
 }
 
-/// Casts a value. Its range is checked later, when it is written to a column. `now` is the value of
-/// the literal `'now'`, if known.
+/// Converts `value` from the type `from` to the type `to`, as PostgreSQL's cast does. `now` is the
+/// value of the literal `'now'`, if known.
+///
+/// `PgValue` holds all integers as `i64` and all floats as `f64`, so the range of a narrower type
+/// is checked later, when the value is written to a column. The order of the arms matters: each
+/// handles only what the earlier ones left.
 pub(crate) fn cast<'v>(
     value: &'v PgValue<'v>,
     from: &PgType,
@@ -58,6 +62,7 @@ pub(crate) fn cast<'v>(
         // Casts to booleans, floats and `numeric`.
         (_, _, PgType::Bool) => (value.int() != 0).into(),
         (_, _, PgType::Float4 | PgType::Float8) => value.float().into(),
+        // A float keeps only as many significant digits as its own type guarantees.
         (PgValue::Float(number), PgType::Float4, PgType::Numeric(_)) => {
             Decimal::from_float(*number, f32::DIGITS)?.into()
         }

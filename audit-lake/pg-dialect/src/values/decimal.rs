@@ -238,7 +238,9 @@ impl Decimal {
                 shifted.checked_add(i256::from_i128(digit.into())).ok_or_else(overflow_error)?;
         }
 
-        // The exponent can make the written scale negative, but a stored scale never is.
+        // The value is `digits / 10^written_scale`. An exponent can make that scale negative, as in
+        // `2e3`, but a stored scale lies between 0 and the limit. `from_i256_rounded` converts the
+        // digits from the written scale to the stored one.
         let written_scale = decimals.len() as i64 - i64::from(exponent);
         let scale_limit = scale_max.map_or(i64::MAX, i64::from);
         let clamped_scale = written_scale.clamp(0, scale_limit);

@@ -224,15 +224,16 @@ fn parse_postgres_format(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
 
         // The letters after the number, if there are any, name its unit.
         let from_unit = after_number.trim_ascii_start();
-        unparsed = from_unit.trim_start_matches(|letter: char| letter.is_ascii_alphabetic());
-        let unit_name = &from_unit[..from_unit.len() - unparsed.len()];
+        let after_unit = from_unit.trim_start_matches(|letter: char| letter.is_ascii_alphabetic());
+        let unit_name = &from_unit[..from_unit.len() - after_unit.len()];
 
-        if number.contains(':') {
+        let after_field = if number.contains(':') {
             // A clock time, as in `02:30`, takes no unit.
             if !unit_name.is_empty() {
                 return None;
             }
             parts.extend(parse_clock_fields(&number, sign)?);
+            after_unit
         } else if let Some(after_dash) = after_number.strip_prefix('-') {
             // Years and months, as in `1-6`. The sign applies to both.
             let (month_digits, after_months) = split_leading_number(after_dash);
@@ -240,17 +241,19 @@ fn parse_postgres_format(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
             let years: f64 = number.parse().ok()?;
             parts.push((years, DateTimeUnit::Year));
             parts.push((f64::from(months) * sign, DateTimeUnit::Month));
-            unparsed = after_months;
+            after_months
         } else {
             let unit = match unit_name {
-                "" => unit_of_bare_number(unparsed)?,
+                // The unit of a bare number depends on what follows it.
+                "" => unit_of_bare_number(after_unit)?,
                 name => DateTimeUnit::from_name(name)?,
             };
             let amount: f64 = number.parse().ok()?;
             parts.push((amount, unit));
-        }
+            after_unit
+        };
 
-        unparsed = unparsed.trim_start_matches([' ', ',']);
+        unparsed = after_field.trim_start_matches([' ', ',']);
     }
 
     Some(parts)

@@ -176,10 +176,11 @@ pub(crate) fn from_pg_value(
         // JSON has no NaN or infinity, so the last arm writes those as strings.
         _ if kind.is_number() && value.float().is_finite() => as_text()?.into_owned(),
         (_, PgType::Timestamp | PgType::Timestamptz) => {
-            // JSON uses ISO 8601, with a `T` before the time and `+02:00` in place of `+02`.
+            // JSON uses ISO 8601, with a `T` before the time. The text format writes a whole-hour
+            // UTC offset as `+02`, which must become `+02:00`.
             let timestamp = as_text()?.replace(' ', "T");
-            let ending = &timestamp[timestamp.len() - "+02".len()..];
-            let offset_minutes = if ending.starts_with(['+', '-']) { ":00" } else { "" };
+            let last_three_chars = &timestamp[timestamp.len() - "+02".len()..];
+            let offset_minutes = if last_three_chars.starts_with(['+', '-']) { ":00" } else { "" };
             format!("\"{timestamp}{offset_minutes}\"")
         }
         _ => quote_string(&as_text()?),

@@ -210,6 +210,8 @@ impl PgType {
             (Self::List(from_item), Self::List(to_item)) => {
                 from_item.can_implicitly_cast_to(to_item)
             }
+            // `Unknown` is the type of a literal such as `'1'`, which takes whichever type is
+            // needed.
             (Self::Unknown, _) => true,
             // The lake's tables store JSON as text.
             (Self::Text, Self::Json | Self::Jsonb) => true,

@@ -238,7 +238,11 @@ fn split_array_literal(text: &str) -> Result<Vec<Option<String>>> {
     Ok(items)
 }
 
-/// Returns the first element (`None` for NULL) and the text after it, unless it is malformed.
+/// Splits the first element from the inside of an array literal, such as `a, "b c", NULL`.
+///
+/// Returns the element and the text after it, which starts at the comma if there is one. The
+/// element is `None` for an unquoted `NULL`. The whole result is `None` if the element is
+/// malformed.
 fn split_first_array_element(text: &str) -> Option<(Option<String>, &str)> {
     let is_quoted = text.starts_with('"');
     let mut letters = text.strip_prefix('"').unwrap_or(text).chars();
@@ -266,6 +270,7 @@ fn split_first_array_element(text: &str) -> Option<(Option<String>, &str)> {
             None => return None,
             // These characters must be quoted or escaped.
             Some('"' | '{' | '}' | ',') if !is_quoted => return None,
+            // Whitespace may turn out to be trailing, so `trimmed_len` does not advance yet.
             Some(blank) if is_pg_whitespace(blank) => item.push(blank),
             // A backslash makes the next character literal.
             Some('\\') => {

@@ -139,7 +139,8 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
         )
     };
 
-    // A keyword gives the whole date at once. Other words are collected in `parts`.
+    // A keyword such as `today` gives the whole date at once. Any other word adds its fields to
+    // `parts`.
     let mut parts = DateTimeParts::default();
     let mut keyword_date = None;
     let lower = text.trim_ascii().to_ascii_lowercase();
@@ -147,12 +148,16 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
         if let Some(date) = parse_date_keyword(&mut parts, word, text, zone, now)? {
             keyword_date = Some(date);
         } else {
-            // `None` is a syntax error. An inner error is a field that is out of range.
-            let range_check = parts.parse_word(word).ok_or_else(invalid)?;
-            range_check?;
+            // `None` means that the word is not part of a date or time.
+            match parts.parse_word(word) {
+                Some(Ok(())) => {}
+                Some(Err(out_of_range)) => return Err(out_of_range),
+                None => return Err(invalid()),
+            }
         }
     }
 
+    // `date` is the date's midnight in local time, or `None` if the text has no date.
     let date = match keyword_date {
         Some(date) => Some(date),
         None => parts.to_date_micros().transpose()?,
@@ -227,8 +232,12 @@ pub(crate) fn find_month_or_weekday_number(names: &[&str], word: &str) -> Option
 }
 
 impl DateTimeParts {
-    /// Parses one word. Returns `None` if it is not part of a date or time, and an error if a field
-    /// is out of range.
+    /// Parses one word of a date or time, such as `2024-01-31`, `12:00` or `pm`, and stores its
+    /// fields in `self`.
+    ///
+    /// Returns `Some(Ok(()))` on success, and `Some(Err(_))` if a field is out of range. Returns
+    /// `None` if the word is malformed or not allowed here, so each `?` below reports a syntax
+    /// error.
     fn parse_word(&mut self, word: &str) -> Option<Result<()>> {
         let begins_with_digit = word.starts_with(|letter: char| letter.is_ascii_digit());
 
@@ -244,7 +253,8 @@ impl DateTimeParts {
             return self.parse_time_of_day(clock);
         }
 
-        // After a year, month and day, a time may be written without colons.
+        // `self.numbers` holds the date's numbers so far. After a year, month and day, a time may
+        // be written without colons.
         let has_full_date = self.numbers.len() == 3;
         let is_compact_time =
             has_full_date && self.time_of_day.is_none() && word.len() == "hhmmss".len();
@@ -299,8 +309,10 @@ impl DateTimeParts {
         Some(())
     }
 
-    /// Parses a time of day and any time zone attached to it. Returns `None` if the word is
-    /// malformed, and an error if a field is out of range.
+    /// Parses a time of day such as `12:30:05+02`, and stores it in `self`.
+    ///
+    /// Returns `Some(Ok(()))` on success, and `Some(Err(_))` if a field is out of range. Returns
+    /// `None` if the word is malformed, so each `?` below reports a syntax error.
     fn parse_time_of_day(&mut self, word: &str) -> Option<Result<()>> {
         let clock_end =
             word.find(|letter: char| !letter.is_ascii_digit() && !":.".contains(letter));
@@ -312,6 +324,7 @@ impl DateTimeParts {
         } else {
             vec![clock.get(..2)?, clock.get(2..4)?, &clock[4..]]
         };
+        // The seconds are optional. For `hhmm`, the split above gives an empty third field.
         let (hour_digits, minute_digits, seconds) = match fields[..] {
             [hour, minute] | [hour, minute, ""] => (hour, minute, 0.0),
             [hour, minute, seconds] => (hour, minute, seconds.parse().ok()?),

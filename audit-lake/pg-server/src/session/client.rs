@@ -65,19 +65,21 @@ impl ClientConnection {
         Ok(None)
     }
 
-    /// Reads the next message, flushing all pending output before it waits. Returns `None` if the
-    /// client disconnects.
+    /// Reads the client's next message, flushing all pending output before it waits. Returns `None`
+    /// if the client disconnects.
     ///
-    /// A long message must obtain memory and arrive before `interrupted` completes. If
-    /// `is_skipping` is set, all messages but Sync, Flush and Terminate are discarded.
+    /// A long message is read only once the person's `quota` has memory for it, and is abandoned if
+    /// `interrupted` completes first. `is_skipping` is set after an error in the extended protocol,
+    /// which discards all messages but Sync, Flush and Terminate.
     pub(super) async fn next_message(
         &mut self,
         quota: &PersonQuota,
         is_skipping: bool,
         interrupted: impl Future<Output = DataFusionError>,
     ) -> io::Result<Option<ClientInput>> {
-        // Release the last query, which may be large, because the client may stay idle for a long
-        // time.
+        // The client may now stay idle for a long time, so we release what the last statement
+        // holds: its text and its memory permit. If its audit report is still due, that is queued
+        // first.
         self.queue_report_and_get_stream();
         self.reporter.end_statement();
         self.permit = None;
@@ -86,6 +88,7 @@ impl ClientConnection {
         // The header decides how the message is read. Sync, Flush and Terminate have no body.
         let Ok((kind, message_bytes)) = self.stream.peek_header().await else { return Ok(None) };
         let is_bodyless = BODYLESS_MESSAGE_TYPES.contains(&kind);
+        // A message is copied several times while it is handled.
         let memory_needed = MESSAGE_MEMORY_FACTOR * message_bytes;
         let is_long = memory_needed > LONG_MESSAGE_BYTES;
         if is_bodyless && is_long {
@@ -112,6 +115,7 @@ impl ClientConnection {
         quota: &PersonQuota,
         interrupted: impl Future<Output = DataFusionError>,
     ) -> io::Result<Option<ClientInput>> {
+        // The wait for memory can be long, so pending output is sent first.
         self.flush().await?;
         let reserve_and_read = async {
             let permit = quota.received.reserve(memory_needed).await;
@@ -126,7 +130,8 @@ impl ClientConnection {
                 message?
             }
             error = interrupted => {
-                // A body that begins with a NUL byte begins with an empty name.
+                // A failed `Parse` must still discard the unnamed statement, so the caller needs to
+                // know whether the message names one. An empty name is a single NUL byte.
                 let first_body_byte = self.stream.skip_message().await?;
                 let is_unnamed = first_body_byte == Some(0);
                 return Ok(Some(ClientInput::Ended { kind, is_unnamed, error }));

@@ -292,6 +292,7 @@ async fn send_binary_rows(
     let formats = FormatCodes(vec![binary_format_code]);
     while let Some(row) = rows.advance_to_next_row(zone, caller).await? {
         rows.write_data_row(row, &formats, &mut body)?;
+        // If the query has read the lake, the notice for the audit log must precede its rows.
         caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, &body);
         caller.queue_report_and_get_stream().flush_if_full().await?;
         body.clear();

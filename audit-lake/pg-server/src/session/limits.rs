@@ -173,11 +173,16 @@ struct QueryTokenCount<'t> {
 }
 
 /// Returns the number of tokens after every reference to a `WITH` query is replaced by that query.
+///
+/// The planner plans such a query again at each reference, so a short text can expand
+/// exponentially. This estimates the expansion from the tokens alone: it takes `name AS (…)` for a
+/// definition, and any later word `name` for a reference.
 fn count_tokens_with_ctes_inlined(tokens: &[Token]) -> u64 {
-    // Each level of parentheses has its own count.
+    // `current` counts the innermost open parenthesis, and `enclosing` holds those around it.
     let mut enclosing = Vec::new();
     let mut current = QueryTokenCount::default();
     let mut cte_sizes: HashMap<String, u64> = HashMap::new();
+    // True if the preceding tokens are `AS`, optionally followed by `NOT` and `MATERIALIZED`.
     let mut follows_as = false;
 
     for token in tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))) {
@@ -203,6 +208,7 @@ fn count_tokens_with_ctes_inlined(tokens: &[Token]) -> u64 {
                 // The keywords in `name AS NOT MATERIALIZED (` must not be taken for the name.
                 let is_as_modifier = follows_as && (is_word("not") || is_word("materialized"));
                 is_part_of_as = is_word("as") || is_as_modifier;
+                // Any other word may turn out to be the name, if `AS (` follows it.
                 if !is_part_of_as {
                     current.candidate_name = Some(&word.value);
                 }

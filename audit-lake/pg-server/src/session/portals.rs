@@ -157,7 +157,9 @@ impl Session {
         &mut self,
         statement: &mut PreparedStatement,
     ) -> Result<()> {
-        // Plan again until the parameter types stop changing.
+        // Knowing one parameter's type can change how the rest of the query is typed. So we plan
+        // the query without values, and repeat with the inferred types until they stop changing.
+        // `summary` is `None` for a statement that is not a query.
         let summary = loop {
             let planned = self
                 .plan_statement(statement, &[], &FormatCodes::default(), SnapshotChoice::Newest)
@@ -169,9 +171,9 @@ impl Session {
             };
 
             // A parameter whose type cannot be inferred is `text`.
-            for kind in &mut inferred {
-                if *kind == PgType::Unknown {
-                    *kind = PgType::Text;
+            for parameter_type in &mut inferred {
+                if *parameter_type == PgType::Unknown {
+                    *parameter_type = PgType::Text;
                 }
             }
 
@@ -184,10 +186,10 @@ impl Session {
         // The OIDs that the client declared are kept. The others come from the inferred types.
         let unspecified_oid = 0;
         statement.oids.resize(statement.parameters.len(), unspecified_oid);
-        for (oid, kind) in statement.oids.iter_mut().zip(&statement.parameters) {
+        for (oid, parameter_type) in statement.oids.iter_mut().zip(&statement.parameters) {
             let is_unspecified = *oid == unspecified_oid || *oid == Type::UNKNOWN.oid();
             if is_unspecified {
-                *oid = kind.to_wire().oid();
+                *oid = parameter_type.to_wire().oid();
             }
         }
 
@@ -203,8 +205,8 @@ impl Session {
         Ok(())
     }
 
-    /// Binds a statement. A query is planned again, with its parameter values as ordinary
-    /// constants.
+    /// Binds `values` to a prepared statement, and returns the portal that executes it. A query is
+    /// planned again, with its parameter values as ordinary constants.
     pub(super) async fn bind_portal(
         &mut self,
         statement: Arc<PreparedStatement>,
@@ -214,7 +216,8 @@ impl Session {
     ) -> Result<Portal> {
         self.check_transaction_not_failed(&statement.command)?;
 
-        // The audit report names the session's time zone only if it is not UTC.
+        // The portal carries the report that goes to the audit log if the query reads the lake. The
+        // report names the session's time zone only if it is not UTC.
         let is_utc = self.settings.zone() == PgTimeZone::UTC;
         let zone = if is_utc { "" } else { self.settings.get("TimeZone") };
         let report = QueryReport::new(&statement.text, &values, zone);
@@ -243,6 +246,8 @@ impl Session {
         if summary.snapshot.is_some() {
             self.ensure_transaction().snapshot = summary.snapshot;
         }
+        // Add what planning has found: for the report, the settings that the query reads and its
+        // position if it only polls for new records. `changes` holds its `set_config` calls.
         portal.report.set_settings_and_tail_position(summary.settings, summary.tail_position);
         portal.rows = Some(query);
         portal.changes = summary.changes;
@@ -372,7 +377,8 @@ impl Session {
         .await
     }
 
-    /// Executes a portal, and sends up to `rows_max` rows and then its command tag.
+    /// Executes a portal, which is a statement with its parameter values bound. Sends up to
+    /// `rows_max` rows, and then the command tag, or `PortalSuspended` if the limit was reached.
     pub(super) async fn execute_portal(
         &mut self,
         portal: &mut Portal,
@@ -398,7 +404,8 @@ impl Session {
                 portal.rows = None;
                 format!("COPY {count}")
             }
-            // The cursor that this creates has the same statement, but executes as a plain query.
+            // `DECLARE` moves its query into a new cursor. That cursor is a portal for the same
+            // statement, but is not `Bound`, so executing it takes the next arm and returns rows.
             SessionCommand::Query(QueryPurpose::Declare { name, is_held, is_binary })
                 if portal.lifetime == PortalLifetime::Bound =>
             {
@@ -426,6 +433,7 @@ impl Session {
                     Some(cursor) if cursor.rows.is_some() => cursor,
                     _ => return Err(unknown_portal_error(name)),
                 };
+                // `MOVE` only counts the rows that it passes over.
                 let encoding =
                     if *is_move { RowEncoding::Passed } else { RowEncoding::Rows(formats) };
                 let row_count = self.send_rows(&mut cursor, *count, encoding).await?;

@@ -67,8 +67,10 @@ impl Session {
                     is_skipping = !succeeded;
                 }
 
-                // A message that was cancelled or timed out while it was received fails. A `Query`
-                // or an unnamed `Parse` still discards the previous unnamed statement.
+                // `Ended` is a long message that was cancelled or timed out before it had fully
+                // arrived. It counts as a failed message of its type. A `Query` or an unnamed
+                // `Parse` therefore still discards the unnamed prepared statement, whose name is
+                // "".
                 ClientInput::Ended { kind: MESSAGE_TYPE_BYTE_QUERY, error, .. } => {
                     self.statements.remove("");
                     self.send_error_and_abort_if_failed(Err(error));
@@ -179,8 +181,9 @@ impl Session {
         // Stop the remaining work of all cursors, because nobody will read it.
         self.portals.clear();
 
-        // As in PostgreSQL, stop the work before the client is told. Otherwise the next statement
-        // would be lost if the runner has to be killed.
+        // Cancelled work may still be running in the query process, which is killed if it does not
+        // stop. The client's next statement would be lost with that process, so we wait briefly
+        // before we report the error. `wait` returns only while the tracker is closed.
         let ended_queries = &self.dispatcher.ended_queries;
         ended_queries.close();
         let _timed_out = tokio::time::timeout(CANCEL_WAIT_MAX, ended_queries.wait()).await;

@@ -177,8 +177,11 @@ impl RunnerConnection {
         Ok(Self { inner, dispatcher: asker.clone(), is_busy: false })
     }
 
-    /// Sends a request once the person has a free statement slot, and returns the reply. Rows that
-    /// precede the reply go to the client in `destination`, and its flag is then set to true.
+    /// Sends a request to the runner, the process that executes this query, and returns its reply.
+    /// Waits first if the person has too many statements running.
+    ///
+    /// A fetch sends result rows before its reply. For such a request, `destination` holds the
+    /// client that receives them, and a flag that is set to true once any were forwarded.
     async fn send_request_and_await_reply(
         &mut self,
         request: &(impl serde::Serialize + Sync),
@@ -189,6 +192,8 @@ impl RunnerConnection {
         let quota = &self.dispatcher.quota;
 
         let _statement_slot = quota.acquire_statement_slot().await;
+        // `is_busy` stays set if this fails or is cancelled, because the runner may then still be
+        // working.
         self.is_busy = true;
         runner_protocol::queue_message(stream, request);
 
@@ -205,8 +210,11 @@ impl RunnerConnection {
         Ok(reply)
     }
 
-    /// Reads the runner's messages from `stream` until its final reply, and returns that. Result
-    /// data goes to the client in `destination`, whose flag then records that rows were sent.
+    /// Reads messages from the runner, the process that executes this query, until its final reply,
+    /// and returns that reply.
+    ///
+    /// Result rows come before the reply. `destination` holds the client that receives them, and a
+    /// flag that is set to true once any were forwarded. Without a destination, they are dropped.
     async fn forward_until_reply(
         stream: &mut MessageStream,
         lease: Option<&RunnerLease>,
@@ -226,7 +234,8 @@ impl RunnerConnection {
             };
 
             if kind == RUNNER_MESSAGE_TYPE {
-                // Every reply is final except `Reads`, a notice that the query reads the lake.
+                // Every reply is final except `Reads`, which says that the query reads the lake.
+                // Such a query must be audited, so we send its report ahead of any rows.
                 let reply: RunnerReply =
                     serde_json::from_slice(&body).map_err(runner_unavailable_failure)?;
                 if !matches!(reply, RunnerReply::Reads) {
@@ -240,6 +249,8 @@ impl RunnerConnection {
                 **has_sent_rows = true;
                 client.queue_report_and_get_stream().queue_raw_message(kind, &body);
                 drop(body);
+                // The message now occupies the client's send buffer, so the buffer keeps the memory
+                // permit until it has been sent.
                 client.queue_report_and_get_stream().permit = memory_permit;
                 let flushed = client.queue_report_and_get_stream().flush_if_full().await;
                 flushed.map_err(DataFusionError::from)?;
@@ -361,8 +372,8 @@ impl RemoteQuery {
         Ok((query, summary))
     }
 
-    /// Forwards rows to the client and returns their number. After an error, the query has no more
-    /// rows.
+    /// Fetches rows from the runner, the process that executes this query, and forwards them to the
+    /// client. Returns their number. After an error, the query has no more rows.
     pub(super) async fn forward_rows_to_client(
         &mut self,
         fetch: FetchRequest,
@@ -371,7 +382,9 @@ impl RemoteQuery {
         // There is no connection once all rows have been returned.
         let Some(mut connection) = self.connection.take() else { return Ok(0) };
 
-        // If no reply arrives, the guard marks the query as having read the lake, so it is audited.
+        // A query that reads the lake must be audited, and the runner normally tells us if it does.
+        // If we stop before its reply, we cannot know, so dropping the guard marks the query as a
+        // read.
         let mut read_guard = LakeReadGuard(Some(&self.dispatcher.read_flag));
         let mut retries_left = LOST_RUNNER_RETRIES_MAX;
 
@@ -379,7 +392,8 @@ impl RemoteQuery {
             let destination = Some((&mut *client, &mut self.has_sent_rows));
             let outcome = connection.send_request_and_await_reply(&fetch, destination).await;
             match outcome {
-                // The query can start over only while the client has none of its rows.
+                // After a failure such as a lost runner, we plan the query again on a new
+                // connection. That is safe only while the client has none of its rows.
                 Err(failure) if !self.has_sent_rows && failure.should_retry(&mut retries_left) => {
                     let (new_connection, _) =
                         RunnerConnection::connect_and_plan_query(&self.dispatcher, &self.request)

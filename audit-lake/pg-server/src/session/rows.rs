@@ -139,8 +139,8 @@ impl ResultRows {
         }
     }
 
-    /// Advances to the next row and returns its index in the batch. Returns `None` at the end, and
-    /// after an error.
+    /// Advances to the next row of the result, and returns its index in the current batch. Returns
+    /// `None` at the end, and on any call after an error. The first call starts the query.
     pub(super) async fn advance_to_next_row(
         &mut self,
         zone: PgTimeZone,
@@ -153,7 +153,8 @@ impl ResultRows {
                 return Ok(Some(row));
             }
 
-            // The batch is exhausted. Release its memory before the next one is computed.
+            // The batch is exhausted. Release it, and the memory that was reserved for it between
+            // fetches, before the next one is computed.
             let (reservation, batch_bytes) = &mut self.idle_reservation;
             readers.clear();
             reservation.free();
@@ -163,7 +164,8 @@ impl ResultRows {
             let source = std::mem::replace(&mut self.source, ResultSource::Ended);
             let (next_batch, stream) = match source {
                 ResultSource::Waiting(query) => {
-                    let started = start_plan_retrying_join_oom(query.0, query.1, caller).await?;
+                    let (plan, state) = *query;
+                    let started = start_plan_retrying_join_oom(plan, state, caller).await?;
                     (started.first_batch, started.rest)
                 }
                 ResultSource::Running(mut stream) => (stream.try_next().await?, stream),
@@ -171,6 +173,7 @@ impl ResultRows {
             };
             let Some(batch) = next_batch else { return Ok(None) };
 
+            // Make this the current batch. It may be empty, in which case the loop fetches another.
             let mut new_readers = Vec::new();
             for column in batch.columns() {
                 new_readers.push(ValueReader::from_array(column, zone)?);
@@ -257,7 +260,8 @@ async fn start_plan_retrying_join_oom(
     }
     let mut has_hash_join_failed = is_out_of_memory(&result, HASH_JOIN_OOM_MARKER);
 
-    // Measuring gives a new plan only if one side of every join fits in memory.
+    // First retry: measure the joins' inputs. That gives a new plan only if one side of every join
+    // fits in memory.
     let measuring = join_sides::measure_join_input_sizes(&plan, &state);
     let JoinMeasurement { plan: measured_plan, row_bytes } = catch_panic(measuring).boxed().await?;
     if measured_plan.is_some() {
@@ -265,7 +269,9 @@ async fn start_plan_retrying_join_oom(
         has_hash_join_failed |= is_out_of_memory(&result, HASH_JOIN_OOM_MARKER);
     }
 
-    // Only a hash join can be replaced by a sort-merge join. Retry after any memory error.
+    // Later retries: only a hash join can be replaced by a sort-merge join, so one must have
+    // failed. We try each batch size for as long as any operator runs out of memory.
+    // `is_out_of_memory` searches the message for a marker, and the empty marker always matches.
     let any_operator = "";
     for batch_rows in merge_join_batch_sizes(row_bytes) {
         if has_hash_join_failed && is_out_of_memory(&result, any_operator) {

@@ -131,10 +131,12 @@ impl QueryExecutor {
             Err(error) => RunnerReply::from_error(&error),
         };
 
+        // Each iteration sends the reply to the previous request, and then serves one fetch.
         loop {
             reply.queue_reply(caller.queue_report_and_get_stream());
 
-            // No timeout applies between fetches, so the query may work ahead only briefly.
+            // The query's tasks compute ahead between fetches, when no statement timeout applies.
+            // If the next fetch does not come soon, we pause them until it does.
             let next_request = caller.stream.peek_header();
             let is_idle = tokio::time::timeout(READ_AHEAD_TIME_MAX, next_request).await.is_err();
             if is_idle {

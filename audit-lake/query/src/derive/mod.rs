@@ -52,8 +52,12 @@ pub fn derive_tables(
     done.map_err(|error| StoreError::Derived(error.into()))
 }
 
-/// Computes the rows that the records in `range` add to each derived table. `open` holds the
-/// earlier records of the sessions and statements that had not ended before `range`.
+/// Computes the rows that the audit records in `range` add to each derived table. These tables
+/// summarize the records, for example with one row for each statement or session.
+///
+/// A statement or session can start in one range and end in a later one. Until then, its records
+/// are open. `open` holds those left by earlier ranges, and the result has those for the next
+/// range.
 async fn derive_rows(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
@@ -69,13 +73,16 @@ async fn derive_rows(
     };
     let open_records = Arc::new(MemTable::try_new(columns::schema(), vec![open.records])?);
 
+    // The tables are defined in SQL. Some read only the new records, and others need the open ones
+    // too, so each set gets its own SQL session.
     let batch_rows = batch_size_for_range(files, &range);
     let new_and_open =
         session_with_records_union(&runtime, batch_rows, vec![new_records(), open_records])?;
     let new_only = session_with_records_union(&runtime, batch_rows, vec![new_records()])?;
     let parts = query_derived_tables(&new_only, &new_and_open).await?;
 
-    // Records that are still open carry over to the next step, unless they are too large.
+    // Find the records that are still open. If they are too large to read again in every step, the
+    // caller sets them aside, and the next step starts without them.
     let still_open_sql = format!("{} ORDER BY lake_index", open_records_sql(open.has_set_aside));
     let still_open_query = new_and_open.sql(&still_open_sql).await?;
     let still_open = collect_into_batch(still_open_query).await?;

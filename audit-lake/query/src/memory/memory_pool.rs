@@ -171,6 +171,9 @@ impl MemoryPool for MemoryShare {
         self.person.used_bytes.fetch_sub(shrink, Ordering::Relaxed);
     }
 
+    /// Reserves `additional` bytes for one person's query. Fails if that would exceed the person's
+    /// limit or, for an operator that can spill to disk, its fair share. All query processes draw
+    /// on the same memory, so the limits depend on what the others hold.
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         // Hold the lock, so that two concurrent requests cannot both get the remaining memory.
         let mut pool_used = self.pool.used_bytes.lock();

@@ -100,8 +100,12 @@ impl SpillManager {
         self.disk.used_disk_space()
     }
 
-    /// Runs a write of `bytes` under the lock, after any pending deletions that it needs for space.
-    /// If that may be slow, this thread's other tasks move to another thread.
+    /// Runs `write`, which adds `bytes` to a spill file, while holding the lock on the list of
+    /// unsynced files. Fails if the disk is nearly full.
+    ///
+    /// This is called from async code. If the write may have to wait for the lock, a sync or the
+    /// deletion of old files, it runs in `run_blocking`, which moves this thread's other tasks
+    /// elsewhere.
     fn write_under_lock<T>(
         &self,
         path: &Path,
@@ -116,18 +120,19 @@ impl SpillManager {
         };
 
         // Write on this thread if there is no need to wait for the lock, a sync or a deletion.
-        if let Some(mut dirty) = self.dirty.try_lock_for(INLINE_LOCK_WAIT_MAX)
-            && dirty.is_within_unsynced_limit(bytes)
+        if let Some(mut unsynced) = self.dirty.try_lock_for(INLINE_LOCK_WAIT_MAX)
+            && unsynced.is_within_unsynced_limit(bytes)
             && !lacks_space()
         {
-            return write(&mut dirty);
+            return write(&mut unsynced);
         }
 
         run_blocking(|| {
-            let mut dirty = self.dirty.lock();
-            // The remover needs the lock to delete files, so release it during the wait.
+            let mut unsynced = self.dirty.lock();
+            // Old spill files are deleted in the background, which may free the space that we need.
+            // The remover takes the same lock, so we release it while we wait.
             while self.remover.has_pending_removals() && lacks_space() {
-                MutexGuard::unlocked(&mut dirty, || {
+                MutexGuard::unlocked(&mut unsynced, || {
                     self.remover.wait_for_removals_while(lacks_space)
                 });
             }
@@ -135,7 +140,7 @@ impl SpillManager {
             if is_disk_nearly_full() {
                 Err(io::Error::other(DISK_NEARLY_FULL_MESSAGE))
             } else {
-                write(&mut dirty)
+                write(&mut unsynced)
             }
         })
     }

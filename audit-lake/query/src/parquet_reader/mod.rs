@@ -163,7 +163,9 @@ impl ReadExec {
         self.definition.files.iter().map(|file| file.size_bytes).sum()
     }
 
-    /// Returns the current dynamic filters, rewritten over the table's columns.
+    /// Returns the current value of each dynamic filter in `self.hints`, rewritten over the table's
+    /// columns. A sort or join above the scan tightens such a filter while the query runs, so that
+    /// the scan can skip rows that it would discard.
     fn current_dynamic_filters(&self) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
         // A hint refers to a column by its index in the projection, not in the table.
         let to_table_column = |expr: Arc<dyn PhysicalExpr>| {

@@ -120,7 +120,8 @@ impl PartitionReader {
         builder.try_build(Arc::clone(by)).ok()
     }
 
-    /// Finds the matching rows of a row group, and starts reading them.
+    /// Finds the rows of a Parquet row group that pass the filters, and sets `self.rows` to an
+    /// iterator that decodes them. Leaves `self.rows` unchanged if no row passes.
     async fn start_reading_row_group(
         &mut self,
         object: &ObjectMeta,
@@ -134,7 +135,8 @@ impl PartitionReader {
             return Ok(());
         }
 
-        // The dynamic filters of sorts and joins can rule the group out in the same way.
+        // While the query runs, sorts and joins above the scan supply further filters (hints), such
+        // as the range of a join's keys. These can rule the group out in the same way.
         let hints = self.scan.current_dynamic_filters()?;
         for hint in &hints {
             let hint_pruning = self.pruning_predicate(hint);
@@ -166,14 +168,19 @@ impl PartitionReader {
         Ok(())
     }
 
-    /// Applies the predicates, cheapest first. One that fails is retried after all others, so that
-    /// only a row that passes those can fail the statement.
+    /// Returns the rows of a row group that pass the scan's conditions and the `hints`. Conditions
+    /// come from the query and must hold. Hints come from sorts and joins, and only save work.
+    ///
+    /// Predicates run cheapest first, and may be evaluated on rows that others reject. An error
+    /// from such a row must not fail the statement. So a condition that fails is retried at the
+    /// end, only on the rows that passed all others.
     async fn apply_predicates(
         &mut self,
         opened: OpenRowGroup<'_>,
         hints: &[ScanPredicate],
     ) -> Result<WantedRows> {
-        // Conditions are numbered before hints, so a condition's number is its index in the list.
+        // Conditions come before hints in the numbering, so a condition's number is its index in
+        // `conditions`. The retry below relies on that.
         let conditions = &self.scan.definition.conditions;
         let mut by_cost: Vec<(usize, &ScanPredicate)> =
             conditions.iter().chain(hints).enumerate().collect();

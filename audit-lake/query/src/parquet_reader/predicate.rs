@@ -87,8 +87,11 @@ impl PredicateTerm {
         self.schema.fields().iter().map(|field| rows.column(field)).collect()
     }
 
-    /// Like `evaluate`, but evaluates once per dictionary value if the column has a dictionary of
-    /// at most `values_max` values. `cache` keeps the results for later batches.
+    /// Evaluates this filter term on a batch, and returns one flag for each row.
+    ///
+    /// A dictionary-encoded column stores each distinct value once. If the term reads only such a
+    /// column, with at most `values_max` values, we evaluate it on those values and look up each
+    /// row's result. `cache` keeps the results for later batches.
     fn evaluate_per_dictionary_value(
         &self,
         rows: &DecodedBatch,
@@ -255,10 +258,13 @@ impl ScanPredicate {
             time_slice.rows,
         )?;
 
+        // `kept` collects one flag for each decoded row. `caches` keeps each term's results for its
+        // dictionary from one batch to the next.
         let mut caches: Vec<Option<DictionaryResults>> = self.terms.iter().map(|_| None).collect();
         let mut kept = BooleanBufferBuilder::new(wanted.decoded_row_mask().len());
         for batch in batches {
-            // The dictionaries of the first batch may decide the result for the whole row group.
+            // A dictionary holds every value in the row group, so it may show that all rows or no
+            // rows match. One check is enough, so only the first batch (`kept` is empty) makes it.
             let batch = batch?;
             let group_to_decide = kept.is_empty().then_some(group);
             match self.match_terms(&batch, &mut caches, group_to_decide, time_slice).await? {
@@ -271,8 +277,15 @@ impl ScanPredicate {
         Ok(wanted.intersect(&kept.finish()))
     }
 
-    /// Evaluates the `OR` terms on one batch, with one cache for each term. If `group_to_decide` is
-    /// given, the terms' dictionaries may decide the result for that whole row group.
+    /// Evaluates the predicate `term OR term OR …` on one batch of a row group.
+    ///
+    /// A term over a dictionary-encoded column is evaluated once for each dictionary value, and its
+    /// entry in `caches` keeps those results. The dictionary holds every value in the row group, so
+    /// equal results for all of them decide the term for the whole group. That is checked only if
+    /// `group_to_decide` is given.
+    ///
+    /// Returns `WholeGroup` if some term is true for all rows of the group, `NoneInGroup` if every
+    /// term is false for all of them, and otherwise the matching rows of this batch.
     async fn match_terms(
         &self,
         batch: &DecodedBatch,
@@ -280,12 +293,13 @@ impl ScanPredicate {
         group_to_decide: Option<&ScanRowGroup>,
         time_slice: &mut TimeSlice,
     ) -> Result<TermMatches> {
-        let mut may_match = false;
+        let mut has_undecided_term = false;
         let mut matches = BooleanBuffer::new_unset(batch.selection.len());
         for (term, cache) in self.terms.iter().zip(caches) {
             let term_matches = term.evaluate_per_dictionary_value(batch, cache, time_slice.rows)?;
             matches = &matches | &term_matches;
 
+            // This is the term's value for every row of the group, or `None` if that is not known.
             let group_result = match (group_to_decide, cache.as_ref(), term.columns.first()) {
                 (Some(group), Some(results), Some(column)) => {
                     results.result_if_same_for_all_rows(group.may_have_nulls(*column))
@@ -296,12 +310,16 @@ impl ScanPredicate {
                 Some(true) => return Ok(TermMatches::WholeGroup),
                 // The term is false for every row of the group.
                 Some(false) => {}
-                None => may_match = true,
+                None => has_undecided_term = true,
             }
             time_slice.yield_if_due().await;
         }
 
-        Ok(if may_match { TermMatches::InBatch(matches) } else { TermMatches::NoneInGroup })
+        Ok(if has_undecided_term {
+            TermMatches::InBatch(matches)
+        } else {
+            TermMatches::NoneInGroup
+        })
     }
 
     /// Like `filter_rows`, but evaluates the predicate as written and only on the `wanted` rows. An error

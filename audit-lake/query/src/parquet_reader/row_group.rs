@@ -84,6 +84,9 @@ impl ScanRowGroup {
 
     /// Decodes `columns` for the wanted rows, in batches of `batch_rows`. The columns in
     /// `dictionary_columns` stay dictionary-encoded.
+    ///
+    /// Decoding works on spans of rows, which can include unwanted rows between wanted ones. Each
+    /// batch therefore comes with a mask that marks its wanted rows.
     pub(super) fn decode_columns(
         &self,
         file: &File,

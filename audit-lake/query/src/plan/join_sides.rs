@@ -31,8 +31,11 @@ pub struct JoinMeasurement {
     pub row_bytes: usize,
 }
 
-/// Measures the sides of all joins, innermost first. A join whose sides cannot run on their own, as
-/// in a recursive query, is left as written.
+/// Replans a query whose join ran out of memory. A hash join keeps its left input in memory, so
+/// this runs the inputs of each join, innermost first, and puts the smaller one on the left.
+///
+/// The result has no plan if neither input of some join fits in memory. A join whose inputs cannot
+/// run on their own, as in a recursive query, is left as written.
 pub async fn measure_join_input_sizes(
     plan: &LogicalPlan,
     state: &SessionState,
@@ -59,7 +62,7 @@ pub async fn measure_join_input_sizes(
             Err(_) => continue,
         };
 
-        // DataFusion builds on the left side. A null-aware join must keep its sides.
+        // A null-aware join, which implements `NOT IN`, must keep its sides.
         if matches!(smaller_side, BuildSide::Right) && !join.null_aware {
             plan = replace_nth_join(plan, join_index, swap_sides)?;
         }

@@ -287,19 +287,22 @@ impl ScalarUDFImpl for SizeLimitedUdf {
         self.call.coerce_types(arguments)
     }
 
+    /// Calls the wrapped function, and fails if its result exceeds the size limit. Functions
+    /// allocate outside the memory pool, so a call such as `repeat('x', 2000000000)` could
+    /// otherwise kill the process.
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         // A growing function can return far more bytes than it receives.
         let is_growing = self.call.name() == functions::GROWING_UDF_NAME;
 
-        // A constant is charged once for each row of a full batch. A series is the exception,
-        // because it is usually built for a single row.
+        // A constant can later be copied into every row, so its size is multiplied by the rows of a
+        // full batch. A series is the exception, because it is usually built for a single row.
         let charged_rows = if is_growing
             && let Some(ColumnarValue::Scalar(descriptor)) = args.args.first()
             && functions::is_generate_series_call(descriptor)
         {
             args.number_rows
         } else {
-            // Files without long values are read in larger batches than the others.
+            // Some scans return batches that are larger than the configured size.
             args.config_options.execution.batch_size.get().max(args.number_rows)
         };
 

@@ -90,7 +90,11 @@ impl TableProvider for SecurityBarrier {
 }
 
 impl SecurityBarrier {
-    /// Plans the query behind the barrier separately, and wraps it in a node that hides it.
+    /// Plans the scan of a table that the reader may see only in part.
+    ///
+    /// If the reader's expressions ran on a hidden row, an error or a row count could reveal it. So
+    /// the query that removes those rows, `self.0`, is planned separately, and wrapped in a node
+    /// that the optimizer cannot see into (the barrier).
     fn plan_scan<'a>(
         &'a self,
         state: &'a dyn Session,

@@ -76,6 +76,8 @@ impl DistributingPlanner {
             let Some(state) = session.as_any().downcast_ref::<SessionState>() else {
                 return internal_err!("unexpected session type in the lake's query planner");
             };
+            // Rows with long values need smaller batches, so the batch size is chosen for each
+            // query.
             let mut state = state.clone();
             let batch_rows = batch_size::choose_for_plan(plan, session.config().batch_size())?;
             let config = state.config_mut();
@@ -97,8 +99,9 @@ impl DistributingPlanner {
                 return Ok(local_plan);
             }
 
-            // The read of the lake is already noted, and planning again must not count as another
-            // query.
+            // Planning a scan sets a flag that makes the session audit the query. The local plan
+            // has done that. The query is planned again for the workers, so we give that planning a
+            // fresh flag that nobody reads.
             LakeReadFlag::install(state.config_mut());
 
             let properties = Arc::new(PlanProperties::new(
@@ -272,8 +275,8 @@ impl DistributableQuery {
             // Another attempt can help only if a worker was lost.
             let lost_workers = self.workers.probe_and_mark_unreachable(&urls).await;
             if lost_workers.is_empty() {
-                // Log only after the local run succeeds: an error in the statement itself may
-                // quote records.
+                // No worker was lost, so the statement itself may be at fault. Such an error may
+                // quote audit records, so we log it only after a local run has succeeded.
                 let rows = self.run_locally().await?;
                 tracing::warn!(%error, "workers could not run a query; running it locally");
                 return Ok(rows);

@@ -15,8 +15,11 @@ use crate::error::StoreError;
 /// The marker file in a lake's directory that names the bucket of which the directory is a copy.
 const BUCKET_MARKER_FILE: &str = "copy-of";
 
-/// Claims `bucket` for the lake in `lake`, and returns the lake's key. Creates the key if the lake
-/// is new.
+/// Binds `bucket` to the lake in the directory `lake`, and returns the lake's signing key. Creates
+/// the key if the lake is new.
+///
+/// A lake claims a bucket by storing its public key there. This prevents a configuration mistake
+/// from starting a second lake in the same bucket, or from abandoning the bucket.
 pub fn claim(
     bucket: Option<&Bucket>,
     lake: &Path,
@@ -53,12 +56,15 @@ pub fn claim(
     if existing_claim.is_some_and(|existing| existing != own_claim) {
         return Err(other_lake_error(bucket, key_file));
     }
+    // Another lake may have claimed the bucket since we looked, so the write must not overwrite.
     let holds_own_claim = bucket.put_immutable(PUBLIC_KEY_OBJECT, &own_claim)?;
     if !holds_own_claim {
         return Err(other_lake_error(bucket, key_file));
     }
+    // The lake's commits rely on such conditional writes, so we test that the store has them.
     check_conditional_writes(bucket, &own_claim)?;
 
+    // Note the bucket in the directory, so that a later start without it is refused.
     let marker_text = format!("{}\n", bucket.address);
     layout::store_download(lake, BUCKET_MARKER_FILE, marker_text.as_bytes())?;
     Ok(key)

@@ -128,13 +128,18 @@ impl LakeDownload<'_> {
     }
 }
 
-/// Copies everything but the data files. Returns false if a listed object has disappeared.
+/// Copies everything but the data files from `bucket` to the directory `lake`. `copy_if_present`
+/// copies one object, and returns false if it no longer exists.
+///
+/// A running lake may delete an object after we have listed it. This function then returns false,
+/// and the caller starts over.
 fn copy_metadata(
     bucket: &Bucket,
     lake: &Path,
     copy_if_present: &mut impl FnMut(&str) -> Result<bool, StoreError>,
 ) -> Result<bool, StoreError> {
-    // List in the verifier's order: a running lake never refers to anything uncommitted.
+    // Checkpoints, log heads and snapshots refer to commits, but only to existing ones. We list the
+    // commits last, so that our copy has every commit that the others refer to.
     let mut pending_names: Vec<String> = Vec::new();
     for subdirectory in [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, DELTA_LOG_DIRECTORY] {
         let path = lake.join(subdirectory);
@@ -142,7 +147,8 @@ fn copy_metadata(
 
         let listed = bucket.list(subdirectory)?;
         if subdirectory == LOG_HEADS_DIRECTORY {
-            // The lake overwrites log heads, so they are copied before the commits are listed.
+            // A log head is overwritten in place, so a later copy could refer to a commit that our
+            // listing lacks. These are therefore copied right away.
             for name in &listed {
                 copy_if_present(name.as_str())?;
             }

@@ -66,8 +66,11 @@ pub struct BucketMirror {
 }
 
 impl BucketMirror {
-    /// Downloads every file that `lake` lacks, except data files. The bucket must have been
-    /// [claimed](super::claim) with `key`. Only a mirror with a `term` writes.
+    /// Creates the mirror that keeps the directory `lake` and `bucket` in sync, and downloads every
+    /// file that the directory lacks, except data files.
+    ///
+    /// The bucket must have been [claimed](super::claim) with `key`. `term` is this lake's period
+    /// as the bucket's writer. A standby passes `None`, and its mirror never writes to the bucket.
     pub fn attach(
         bucket: Arc<Bucket>,
         lake: PathBuf,
@@ -77,8 +80,8 @@ impl BucketMirror {
         let local_names = layout::list_local_metadata(&lake)?;
         let mut remote_names = BTreeSet::new();
 
-        // List checkpoints, then the log, then data files, so that a concurrent writer cannot cause
-        // a dangling reference.
+        // Checkpoints refer to commits, and commits refer to data files. Another lake may be
+        // writing, so we list them in that order, to see everything that a listed file refers to.
         for directory in layout::METADATA_DIRECTORIES.into_iter().chain([RECORDS_FILE]) {
             remote_names.extend(bucket.list(directory)?);
         }
@@ -213,7 +216,11 @@ impl BucketMirror {
         )
     }
 
-    /// Downloads files by name. Those that the table needs come with their expected SHA-256.
+    /// Downloads `files` from the bucket into the lake's directory, and checks that each is
+    /// authentic.
+    ///
+    /// Each entry is a name and an optional SHA-256. A data file that the table needs comes with
+    /// the hash from its commit, and must match it. Any other file must carry the lake's signature.
     pub(super) fn download(&self, files: Vec<(&str, Option<&str>)>) -> Result<(), StoreError> {
         let total = files.len();
         for (done, (name, sha256)) in files.into_iter().enumerate() {
@@ -238,13 +245,15 @@ impl BucketMirror {
                 }
                 // Old files may have been removed since the listing.
                 None if !is_needed_by_table => {}
-                // A foreign object is ignored unless it could define the lake's contents.
+                // Somebody else wrote this object. That is harmless unless it poses as a commit,
+                // checkpoint or snapshot, which define the lake's contents.
                 Some(_) if !is_needed_by_table && !layout::is_history_file(name) => {
                     tracing::warn!(
                         name,
                         "ignoring an object in the bucket that this lake did not write"
                     );
                 }
+                // A needed file is missing or altered, or a history file is forged.
                 _ => {
                     return Err(self.bucket.setup_error(format!(
                         "{name} is missing, or not as the lake wrote and signed it. Find out who else writes there; `writ audit verify {:?}` \
@@ -313,8 +322,11 @@ impl BucketMirror {
         self.sign_and_upload_new_object(name, checkpoints::render(signed).into())
     }
 
-    /// Uploads the files that the bucket lacks, except data files. Returns the immutable files that
-    /// are then in both places. `uploaded` holds the bucket's contents of the mutable files.
+    /// Uploads the local files that the bucket lacks, except data files. Returns the names of the
+    /// immutable files that are then in both places.
+    ///
+    /// Most files never change once written, but a few (the mutable ones) are overwritten.
+    /// `uploaded` holds what the bucket has for each of those, and is updated here.
     fn upload_metadata(
         &self,
         uploaded: &mut BTreeMap<String, Bytes>,
@@ -323,8 +335,9 @@ impl BucketMirror {
         let (mutable_names, mut immutable_names): (BTreeSet<_>, _) =
             first_listing.into_iter().partition(|name| layout::is_mutable(name));
 
-        // Mutable files refer to the others, so read them before listing the others, and upload
-        // them last.
+        // A mutable file refers to immutable ones, which must reach the bucket before it does. The
+        // lake keeps writing meanwhile, so we read the mutable files first, then list the immutable
+        // ones again and upload them, and upload the mutable ones last.
         let mut mutable_files = Vec::new();
         for name in mutable_names {
             if let Some(bytes) = self.read_lake_file(&name)? {
@@ -467,18 +480,22 @@ impl BucketMirror {
         let mut obsolete: Vec<String> = self.remote_objects.lock().iter().cloned().collect();
         obsolete.retain(|name| matches!(self.lake.join(name).try_exists(), Ok(false)));
 
-        // The table needs its visible files, and the file of a commit that may be in doubt.
-        let committed = shared.position().frontier.size();
+        // The table needs its current data files. It may also need the file of the last commit, if
+        // that commit failed here but reached the bucket.
+        let committed_records = shared.position().frontier.size();
         let mut needed: BTreeSet<String> = self.last_added_file.lock().iter().cloned().collect();
         needed.extend(shared.files().iter().map(data_file_object_name));
 
+        // An old commit or checkpoint may go once a snapshot or a bundle of checkpoints has
+        // replaced it in both places. A data file is recognized by the range of records in its
+        // name.
         let superseding = SupersedingFiles::from_names(synced_names);
         obsolete.retain(|name| {
             let Some((first, count)) = layout::parse_data_file_range(name) else {
                 return superseding.supersedes(name);
             };
             // A data file with uncommitted records may be their only copy.
-            let is_fully_committed = first.saturating_add(count) <= committed;
+            let is_fully_committed = first.saturating_add(count) <= committed_records;
             is_fully_committed && !needed.contains(name)
         });
         obsolete

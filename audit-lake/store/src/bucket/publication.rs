@@ -164,8 +164,11 @@ impl Bucket {
     }
 }
 
-/// Replaces the derived tables in the directory `lake` with the bucket's, unless those cover more than the directory's `records`. If one of
-/// their files is unusable, the lake will rebuild all of them.
+/// Replaces the derived tables in the directory `lake` with those last published in the bucket.
+/// Derived tables summarize the audit records, and a manifest lists their files.
+///
+/// Does nothing if the bucket's tables cover more than `records`, the number of records in the
+/// directory. If one of their files is unusable, the lake will rebuild all tables from the records.
 pub fn replace_local_tables(
     bucket: &Bucket,
     lake: &Path,
@@ -197,22 +200,26 @@ pub fn replace_local_tables(
     derived::remove_unreferenced_files(&directory, &latest.manifest.derived)
 }
 
-/// Downloads the derived tables for the verifier, which compares them with the records. Returns the objects that other engines could read,
-/// but that `key` has not signed.
+/// Downloads the derived tables for the verifier, which compares them with the records.
+///
+/// Returns the names of the objects in those tables' directories that `key` has not signed. Other
+/// query engines could read such objects as part of the tables.
 pub(super) fn fetch_tables(
     bucket: &Bucket,
     lake: &Path,
     key: PublicKey,
 ) -> Result<Vec<String>, StoreError> {
-    // Download the latest publication. Its manifest has the hashes of its files.
-    let mut pending = bucket.read_latest_publication(key)?;
+    // Download the latest published version of the tables. Its manifest has the hashes of its
+    // files. The loop repeats only if the download fails and a newer version has appeared.
+    let mut next_to_download = bucket.read_latest_publication(key)?;
     let mut published_names = BTreeSet::new();
-    while let Some(current) = pending.take() {
+    while let Some(current) = next_to_download.take() {
         let unusable_files = current.download_files(bucket, lake)?;
         if !unusable_files.is_empty() {
-            // A running lake may have replaced the file. Otherwise the verifier reports it.
+            // A running lake may have replaced the file, so we try its newer version. If there is
+            // none, the verifier reports the file.
             let latest = bucket.read_latest_publication(key)?;
-            pending = latest.filter(|latest| latest.version > current.version);
+            next_to_download = latest.filter(|latest| latest.version > current.version);
         }
         current.store_manifest(lake)?;
         published_names = file_object_names(&current.manifest.derived);

@@ -153,8 +153,11 @@ impl TablePublisher {
         Ok(())
     }
 
-    /// Publishes `manifest` as the next version, if it differs from the latest one. Only with
-    /// `may_shrink` may the new version cover fewer records than the latest.
+    /// Publishes the derived tables that `manifest` lists as the next version in the bucket, where
+    /// workers and other query engines read them. Does nothing if they equal the latest version.
+    ///
+    /// While the lake rebuilds its tables, readers should keep the complete ones. A version that
+    /// covers fewer records than the latest is therefore published only with `may_shrink`.
     fn publish(
         &self,
         state: &mut PublisherState,
@@ -162,6 +165,8 @@ impl TablePublisher {
         now: Timestamp,
         may_shrink: bool,
     ) -> Result<(), StoreError> {
+        // `state.latest` caches the latest version. It is empty at startup and after a failure, so
+        // we read it from the bucket, unless there is nothing to publish anyway.
         let may_publish = may_shrink || manifest.derived_end_index() > 0;
         if state.latest.is_none() && may_publish {
             state.latest = self.read_and_complete_latest_version()?;
@@ -172,8 +177,10 @@ impl TablePublisher {
 
         // The files go first, so that a publication never refers to a missing file.
         self.upload_files(state, manifest)?;
+        // Only the bucket's current writer may publish, and another lake may have taken over.
         self.mirror.confirm_term()?;
 
+        // `take` empties the cache, so that a failure below makes the next call read the bucket.
         let next = self.next_publication(state.latest.take(), manifest, now)?;
         let name = publication::version_object_name(next.version);
         let is_created = self.bucket.put_signed_json(&name, &next, &self.key)?;
@@ -299,7 +306,9 @@ impl TablePublisher {
         Ok(())
     }
 
-    /// Deletes the files that neither the lake nor the latest version has referred to for `ttl`.
+    /// Deletes the derived tables' files in the bucket that have been unused for `ttl`. A file is
+    /// in use if the local `manifest` or the latest published version lists it. The delay lets
+    /// running queries finish reading it.
     fn delete_unused_files(
         &self,
         state: &mut PublisherState,
@@ -308,7 +317,8 @@ impl TablePublisher {
     ) -> Result<(), StoreError> {
         let published = match &state.latest {
             Some(latest) => publication::file_object_names(&latest.manifest.derived),
-            // Only an erasure cannot wait for a first version.
+            // Without a known published version, we normally wait. An erasure, which passes a `ttl`
+            // of zero, cannot wait because the files hold the erased text.
             None if ttl.is_zero() => BTreeSet::new(),
             None => return Ok(()),
         };

@@ -109,6 +109,8 @@ fn refused<T>() -> Result<T> {
 
 #[async_trait]
 impl ObjectStore for BucketReader {
+    /// Reads part of a data file or derived file from the bucket, provided that the lake has signed
+    /// it.
     async fn get_opts(&self, file: &Path, options: GetOptions) -> Result<GetResult> {
         // Only data files and derived files may be read. Find the object that holds `file`.
         let data_file_name = format!("{RECORDS_FILE}/{file}");
@@ -120,7 +122,8 @@ impl ObjectStore for BucketReader {
             return refused();
         };
 
-        // The signature is checked once. The ETag then identifies the content that was checked.
+        // A signature covers the whole object, but queries read only parts. So we check the
+        // signature once, remember the object's ETag, and require that ETag on every read.
         let cached_etag = self.verified.lock().get(&name).cloned();
         let etag = match cached_etag {
             Some(etag) => etag,
@@ -137,7 +140,8 @@ impl ObjectStore for BucketReader {
             verified.clear();
         }
 
-        // The ETag stays cached only if the read succeeds.
+        // A failed read may mean that the object has changed. We forget its ETag now, and store it
+        // again below only if the read succeeded.
         verified.remove(&name);
         let part = result?;
 

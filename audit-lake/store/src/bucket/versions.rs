@@ -194,9 +194,15 @@ impl Bucket {
         ))
     }
 
-    /// Returns a finding for each commit, checkpoint, snapshot or writer's term that a delete marker or other content hides (L2). The commits vouch for
-    /// the data files. Returns `None` if the bucket keeps no versions.
+    /// Looks for tampering that only the bucket's version history shows (L2). Returns `None` if the
+    /// bucket keeps no versions.
+    ///
+    /// Object Lock protects a version, but write access suffices to hide it behind a delete marker
+    /// or a newer version. This returns a finding for each commit, checkpoint, snapshot or writer's
+    /// term that is so hidden. Data files need no check, because the commits hold their hashes.
     pub fn find_hidden_objects(&self) -> Result<Option<Vec<Finding>>, StoreError> {
+        // The lake itself deletes old files that a snapshot or a bundle of checkpoints supersedes.
+        // Each directory is therefore checked only from its first name that is still needed.
         let first_needed_names = self.list_superseding_files()?.first_needed_names();
         let all_terms = (layout::WRITERS, String::new());
 
@@ -216,7 +222,8 @@ impl Bucket {
             return Ok(None);
         }
 
-        // A running lake deletes a file only after it has uploaded the one that supersedes it.
+        // A running lake may have deleted more files since then. It uploads the superseding file
+        // first, so a second listing accounts for those deletions.
         let superseding = self.list_superseding_files()?;
         let mut findings = Vec::new();
         for (name, versions) in by_name {

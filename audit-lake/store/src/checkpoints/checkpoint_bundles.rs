@@ -53,12 +53,16 @@ fn parse_hex_digest(text: &str) -> Option<[u8; 32]> {
 }
 
 impl BundleLine {
-    /// Encodes `signed` as a delta from `before`. Returns `None` if it does not follow `before`,
-    /// and so must start a new bundle.
+    /// Encodes the checkpoint `signed` as one line of a bundle, a file that holds many consecutive
+    /// checkpoints. The line leaves out what `before`, the checkpoint on the previous line, already
+    /// says. `before` is `None` for the first line.
+    ///
+    /// Returns `None` if `signed` cannot be rebuilt from `before`, and so must start a new bundle.
     fn encode_delta(before: Option<&Checkpoint>, signed: &SignedCheckpoint) -> Option<Self> {
         let Checkpoint { lake, number, tree_size, root, heads, at, previous } = &signed.content;
 
-        // A delta can add or change the head of a source, but it cannot remove one.
+        // A checkpoint lists the last record (the head) of each source. A line can add or change a
+        // head, but it cannot remove one.
         if let Some(before) = before {
             let sources: HashSet<&str> = heads.iter().map(|head| head.source.as_str()).collect();
             let keeps_all_sources =
@@ -323,7 +327,8 @@ pub fn read_latest(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> 
     open_file(&part.path).map_err(file_error(&part.path))?.last().transpose()
 }
 
-/// Moves older checkpoints into bundles, once there are enough of them.
+/// Packs old checkpoints into bundles, once there are enough of them. The lake writes each
+/// checkpoint to a file of its own (a single), and a bundle is one file for a range of them.
 pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
     let files = list_checkpoint_files(lake)?;
     let (singles, bundles): (Vec<CheckpointFileRange>, Vec<CheckpointFileRange>) =
@@ -334,21 +339,23 @@ pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
 
     // The most recent checkpoints stay in separate files.
     let old_singles = &singles[..singles.len() - UNBUNDLED_FILES_KEPT];
-    let newest = bundles.iter().max_by_key(|bundle| *bundle.numbers.end());
-    let last_bundled = newest.map_or(0, |newest| *newest.numbers.end());
+    let newest_bundle = bundles.iter().max_by_key(|bundle| *bundle.numbers.end());
+    let last_bundled = newest_bundle.map_or(0, |newest_bundle| *newest_bundle.numbers.end());
 
-    // The newest bundle is continued if it has room.
-    let continued = newest.filter(|newest| {
-        std::fs::metadata(&newest.path).is_ok_and(|file| file.len() < BUNDLE_BYTES_MAX)
+    // If the newest bundle has room, it is written again with the new checkpoints appended.
+    let continued = newest_bundle.filter(|newest_bundle| {
+        std::fs::metadata(&newest_bundle.path).is_ok_and(|file| file.len() < BUNDLE_BYTES_MAX)
     });
     let mut writer = BundleWriter::new(lake.join(DIRECTORY));
     write_bundles(&mut writer, continued, old_singles, last_bundled)?;
 
     // A crash may have left a bundle that a larger one supersedes.
-    let superseded =
-        bundles.iter().filter(|bundle| newest.is_some_and(|newest| bundle.is_covered_by(newest)));
+    let superseded = bundles.iter().filter(|bundle| {
+        newest_bundle.is_some_and(|newest_bundle| bundle.is_covered_by(newest_bundle))
+    });
 
-    // The checkpoints are now durable in the new bundles, which may have reused an old name.
+    // The new bundles are durable, so the files that they replace can go. A new bundle may have the
+    // same name as one of those files, and must then be kept.
     for file in old_singles.iter().chain(continued).chain(superseded) {
         if !writer.written.contains(&file.path) {
             std::fs::remove_file(&file.path).map_err(file_error(&file.path))?;

@@ -28,8 +28,12 @@ impl CheckpointWriter {
         Self { lake, key, mirror, in_doubt: None }
     }
 
-    /// Seals the records up to `committed`, the last of which was received at `at`. They must
-    /// already be committed, so that a checkpoint never covers missing records.
+    /// Signs and stores a checkpoint for all records up to the position `committed`, unless the
+    /// latest checkpoint already covers them. `at` is the time at which the last of them was
+    /// received.
+    ///
+    /// A checkpoint states the number of records and their Merkle root, so that any later change to
+    /// them can be detected. The records must already be committed.
     pub(crate) fn seal(
         &mut self,
         shared: &LakeState,

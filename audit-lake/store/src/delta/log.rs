@@ -166,7 +166,8 @@ fn replay_remaining_commits(
 ) -> Result<DeltaLog, FileError> {
     let directory = table.join(DIRECTORY);
 
-    // A log that already has a commit comes from a snapshot, whose state is checked too.
+    // `log` is either empty, or restored from a snapshot. In the second case, we check that state
+    // too, and continue after its last commit.
     let mut next_version = 0;
     if log.last_commit_hash.is_some() {
         next_version = log.version + 1;
@@ -207,7 +208,8 @@ fn replay_remaining_commits(
         next_version = version + 1;
     }
 
-    // Readers would mistake a checkpoint beyond the last commit for the current state.
+    // A Delta checkpoint summarizes the log up to some version, and readers start from the newest.
+    // One beyond the last commit cannot be the lake's, and would override the real state.
     for name in checkpoint_names {
         let version = delta_checkpoints::version_from_name(&name);
         if version.is_some_and(|version| version >= next_version) {
@@ -279,8 +281,11 @@ impl DeltaLog {
         }
     }
 
-    /// Applies an append, a merge or an erasure, each of which adds exactly one file. `info` is
-    /// the commit's `commitInfo`.
+    /// Replays a commit that adds exactly one data file. `info` is the commit's `commitInfo`, and
+    /// the error describes how the commit is damaged.
+    ///
+    /// A commit that removes no file is an append of new records. One that removes files is an
+    /// erasure if it carries an erasure order, and otherwise a merge of small files.
     fn apply_single_file_commit(&mut self, info: &Value, actions: &[Value]) -> Result<(), String> {
         let adds: Vec<&Value> = actions.iter().filter_map(|action| action.get("add")).collect();
         let [add] = adds[..] else {
@@ -296,13 +301,17 @@ impl DeltaLog {
             .transpose()
             .map_err(|error| format!("its erasure order: {error}"))?;
 
-        // Only a merge leaves the table's data unchanged.
+        // Other Delta readers trust every field of the `add` action. We build the action that the
+        // lake would have written, and compare the two at the end. Only a merge leaves the table's
+        // data unchanged.
         let is_append = removes.is_empty();
         let is_data_change = is_append || erasure.is_some();
         let modified_at = action_timestamp(add, "modificationTime");
-        let expected = actions::build_add_action(&added, modified_at, is_data_change);
+        let expected_add = actions::build_add_action(&added, modified_at, is_data_change);
 
         if is_append {
+            // An append states the lake's new position: its Merkle tree, and the last record of
+            // each source that advanced.
             let position = info
                 .get(POSITION_FIELD)
                 .and_then(LakePosition::from_json)
@@ -311,7 +320,7 @@ impl DeltaLog {
             self.apply_source_environments(info)?;
             self.apply_append(added, position)?;
         } else {
-            // An erasure repeats its order in the commit for each file.
+            // An erasure makes one commit for each file, all with the same order. We keep one copy.
             if let Some(erasure) = erasure
                 && self.erasures.last() != Some(&erasure)
             {
@@ -321,7 +330,7 @@ impl DeltaLog {
         }
 
         // Report this last, so that the rest of the commit is still checked.
-        check_matches_expected(add, &expected["add"])
+        check_matches_expected(add, &expected_add["add"])
     }
 
     /// Applies the environments that a commit records for the first time for a source.
@@ -362,8 +371,11 @@ impl DeltaLog {
             .unwrap_or_default()
     }
 
-    /// Applies a retention commit. It must remove all records up to the end of the proof, and none
-    /// after it. The verifier checks the signature.
+    /// Replays a commit in which retention deleted the oldest records. The error describes how the
+    /// commit is damaged.
+    ///
+    /// `signed` is the lake's proof of how many records were deleted. The commit must remove
+    /// exactly those records. The proof's signature is checked later, by the verifier.
     fn apply_retention_commit(
         &mut self,
         signed: SignedRetirement,
@@ -390,7 +402,8 @@ impl DeltaLog {
             return Err("the files that it removes do not match its retention proof".to_owned());
         }
 
-        // Drop the expired files and their positions.
+        // Drop the expired files. `self.steps` holds the change in position at the end of each
+        // file, by record count, so we keep only the entries after the deleted records.
         for file in expired_files {
             self.files.remove(&file.first);
             self.replaced_files.push(file.path);

@@ -454,16 +454,19 @@ impl RecordsTable {
         self.in_doubt.is_some()
     }
 
-    /// Determines whether the last failed commit took effect anyway, and returns its change if so.
+    /// Settles a commit whose write reported an error, but which may have taken effect anyway.
     /// Nothing else may be committed until this succeeds.
+    ///
+    /// Returns the commit's change if it is now in effect. Returns `None` if it did not take
+    /// effect, or if no commit is in doubt. After an error, it stays in doubt.
     pub(crate) fn resolve_in_doubt_commit(&mut self) -> Result<Option<TableChange>, StoreError> {
-        let Some((change, text)) = self.in_doubt.take() else { return Ok(None) };
+        let Some((change, commit_text)) = self.in_doubt.take() else { return Ok(None) };
         let directory = self.directory.join(log::DIRECTORY);
         let path = directory.join(log::commit_name(self.next_version()));
 
-        let outcome = match std::fs::read(&path) {
+        let completion = match std::fs::read(&path) {
             // Another writer has taken this version.
-            Ok(bytes) if bytes != text.as_bytes() => {
+            Ok(bytes) if bytes != commit_text.as_bytes() => {
                 Err(StoreError::Foreign(log::commit_name(self.next_version())))
             }
             // The commit exists. Sync it, so that a power loss cannot undo it once acknowledged.
@@ -471,8 +474,9 @@ impl RecordsTable {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(file_error(&path)(error))
             }
-            // The commit is missing, but an unanswered bucket request may still arrive. Finish it.
-            Err(_) if self.mirror.is_some() => self.write_commit(&change, &text),
+            // The commit is missing here, but an unanswered request may still create it in the
+            // bucket. We cannot abandon it safely, so we write it again.
+            Err(_) if self.mirror.is_some() => self.write_commit(&change, &commit_text),
             // The commit is missing and there is no bucket, so it did not take effect.
             Err(_) => {
                 if let Some(added) = change.added_file() {
@@ -483,14 +487,14 @@ impl RecordsTable {
             }
         };
 
-        match outcome {
+        match completion {
             Ok(()) => {
-                self.apply_own_commit(&text);
+                self.apply_own_commit(&commit_text);
                 Ok(Some(change))
             }
             Err(error) => {
                 // The commit stays in doubt until a later call succeeds.
-                self.in_doubt = Some((change, text));
+                self.in_doubt = Some((change, commit_text));
                 Err(error)
             }
         }

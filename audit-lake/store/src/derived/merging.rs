@@ -41,7 +41,10 @@ fn next_parts_to_merge(parts: &[DerivedPart]) -> Option<Range<usize>> {
     None
 }
 
-/// Merges parts if there are enough of them, and returns the files that this replaces.
+/// Merges adjacent parts of the derived tables into one, if there are enough of them. A part holds
+/// the rows for one range of records, in one file for each table.
+///
+/// Updates the manifest `derived`, and returns the files that it no longer lists.
 pub(super) fn merge_parts_if_due(
     directory: &Path,
     derived: &mut DerivedManifest,
@@ -52,6 +55,7 @@ pub(super) fn merge_parts_if_due(
     let later_parts = derived.parts.split_off(due.end);
     let mut old_parts = derived.parts.split_off(due.start);
 
+    // Verification repeats each step that built a part, so the merged part keeps all their ends.
     let steps = old_parts.iter().flat_map(|part| part.steps.iter().copied()).collect();
     let newest = old_parts.iter().map(|part| part.newest).max().unwrap_or_default();
 

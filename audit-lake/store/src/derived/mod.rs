@@ -200,8 +200,11 @@ impl DerivedManifest {
         if self.begin <= first { self } else { Self { begin: first, ..Self::default() } }
     }
 
-    /// Drops the parts derived from deleted records before lake index `first`, and returns their
-    /// files.
+    /// Updates the manifest after retention has deleted the records before lake index `first`.
+    /// Returns the files that are no longer needed.
+    ///
+    /// The derived tables are stored in parts, each covering a range of records. The parts before
+    /// `first` are dropped. If `first` is not the end of a part, the whole manifest is reset.
     pub(crate) fn drop_parts_before(&mut self, first: u64) -> Vec<DerivedFile> {
         if first <= self.begin {
             return Vec::new();
@@ -220,7 +223,9 @@ impl DerivedManifest {
         let mut files: Vec<DerivedFile> =
             dropped_parts.iter().flat_map(DerivedPart::all_files).cloned().collect();
 
-        // Keep only the files of open records that were set aside since the first kept part began.
+        // `self.open` lists files with the records of unfinished statements and sessions, oldest
+        // first. All but the last were set aside for being too large. Those set aside before the
+        // first kept part began hold only deleted records, so we drop them.
         let set_aside_since = match self.parts.first() {
             Some(first_kept) => self.set_aside_count - first_kept.set_aside_count,
             None => 0,
@@ -345,9 +350,12 @@ pub struct DeriveTimes {
     pub(crate) delay_us: i64,
 }
 
-/// Runs one step: derives the next part from `bytes` of records, or from fewer if they have waited
-/// too long. Returns true if it derived any. `before_visible` gets the new manifest before queries
-/// do.
+/// Extends the derived tables, which summarize the audit records, by one step. Returns true if it
+/// derived any records, and false if no step is due.
+///
+/// A step is due once `bytes` of records are waiting or, with `patience`, once fewer have waited
+/// too long. `derive` computes the rows, which are stored as a new part (one file for each table).
+/// `before_visible` gets the new manifest before queries do.
 ///
 /// Only the lake's own process may call this, and never concurrently.
 pub fn derive_next_part(
@@ -361,36 +369,37 @@ pub fn derive_next_part(
 ) -> Result<bool, StoreError> {
     // Drop what was derived from records that retention has deleted.
     let first_retained = files.first().map_or(0, |file| file.first);
-    let mut derived =
+    let mut manifest =
         manifest_or_empty(lake, key.public_key()).reset_if_begins_after(first_retained);
     let directory = lake.join(DIRECTORY);
-    let mut replaced = derived.drop_parts_before(first_retained);
+    let mut obsolete_files = manifest.drop_parts_before(first_retained);
 
-    let from = derived.derived_end_index();
-    let Some(end) = due_step_end_index(&derived, files, bytes, patience) else {
+    let from = manifest.derived_end_index();
+    let Some(end) = due_step_end_index(&manifest, files, bytes, patience) else {
         // No step is due, but the manifest must still record any dropped parts.
-        if !replaced.is_empty() {
-            write_manifest(&directory, &derived, key)?;
-            remove_stale_files(&directory, &derived, replaced)?;
+        if !obsolete_files.is_empty() {
+            write_manifest(&directory, &manifest, key)?;
+            remove_stale_files(&directory, &manifest, obsolete_files)?;
         }
         return Ok(false);
     };
 
     // Derive the rows, continuing the statements and sessions that the last step left open.
-    let open_before = read_current_open_records(&directory, &derived)?;
+    let open_before = read_current_open_records(&directory, &manifest)?;
     let mut rows = derive(lake, files, from..end, open_before)?;
     if let Some(times) = patience {
-        // The clock may have been ahead when the records arrived.
+        // Retention expires a part by its newest receive time. The clock may have been ahead when
+        // the records arrived, so we allow no time later than now.
         rows.newest = rows.newest.min(times.now);
     }
 
-    append_part(&directory, &mut derived, rows, end)?;
-    replaced.extend(merging::merge_parts_if_due(&directory, &mut derived)?);
+    append_part(&directory, &mut manifest, rows, end)?;
+    obsolete_files.extend(merging::merge_parts_if_due(&directory, &mut manifest)?);
 
     // Writing the manifest makes the new part visible to queries.
-    before_visible(&derived);
-    write_manifest(&directory, &derived, key)?;
-    remove_stale_files(&directory, &derived, replaced)?;
+    before_visible(&manifest);
+    write_manifest(&directory, &manifest, key)?;
+    remove_stale_files(&directory, &manifest, obsolete_files)?;
     Ok(true)
 }
 
@@ -426,8 +435,11 @@ fn read_current_open_records(
     Ok(OpenRecords { records, has_set_aside: derived.set_aside_count > 0 })
 }
 
-/// Writes the `rows` of the step that ends at lake index `end`, and adds them to the manifest as a
-/// new part.
+/// Writes the `rows` that were derived from the records up to lake index `end`, and adds them to
+/// the manifest `derived` as a new part, with one file for each table.
+///
+/// The records of statements and sessions that have not ended are open. The last file in
+/// `derived.open` holds them, as input for the next step.
 fn append_part(
     directory: &Path,
     derived: &mut DerivedManifest,
@@ -436,7 +448,8 @@ fn append_part(
 ) -> Result<(), StoreError> {
     let DerivedRows { parts, open, is_set_aside, newest } = rows;
 
-    // The part has one file for each table, and takes over the open records that it started from.
+    // The part keeps the file of open records that it started from, so that it can be derived
+    // again.
     let mut files = BTreeMap::new();
     for (table, batch) in parts {
         files.insert(table, write_batch(directory, table, batch)?);
@@ -451,7 +464,8 @@ fn append_part(
         files,
     });
 
-    // Store the records that are still open. If they are set aside, the next step starts with none.
+    // Store the records that are open now. If they are too large to read in every step, they are
+    // set aside: their file stays in the list, and an empty one follows it for the next step.
     let schema = open.schema();
     derived.open.push(write_batch(directory, DerivedTable::Open, open)?);
     if is_set_aside {
@@ -593,6 +607,9 @@ pub fn initial_open_records(lake: &Path, key: PublicKey) -> Result<Vec<RecordBat
 
 /// Deletes everything derived from the records at lake index `from` and later, including the files.
 /// There must be no concurrent readers.
+///
+/// The derived tables are stored in parts, each covering a range of records. A part cannot be
+/// split, so the one that contains `from` is deleted too.
 pub fn truncate_tables_from_index(
     lake: &Path,
     from: u64,
@@ -609,8 +626,9 @@ pub fn truncate_tables_from_index(
     } else if let Some(first_kept) = derived.parts.first()
         && let Some(first_removed) = removed_parts.into_iter().next()
     {
-        // Restore the files of open records as they were when the first removed part was built:
-        // those set aside until then, followed by the one that the part started from.
+        // `derived.open` lists files with the records of unfinished statements and sessions. We
+        // restore it as it was when the first removed part began: the files that had been set aside
+        // for their size by then, followed by the one that the part started from.
         let set_aside_files = first_removed.set_aside_count - first_kept.set_aside_count;
         let kept_file_count = usize::try_from(set_aside_files).unwrap_or(usize::MAX);
         derived.open.truncate(kept_file_count);

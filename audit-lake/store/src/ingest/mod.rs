@@ -382,8 +382,10 @@ impl IngestWriter {
         }
     }
 
-    /// Checks that re-shipped records equal the stored ones. Acknowledging a different record would
-    /// lose it (L1).
+    /// Checks that the records in `framed` that the lake already has equal the stored ones.
+    ///
+    /// A source sends records again if it missed their acknowledgement, and the lake acknowledges
+    /// them without storing them. A different record under the same number would thus be lost (L1).
     fn check_duplicates_match(
         &self,
         source: &str,
@@ -402,6 +404,8 @@ impl IngestWriter {
         } else {
             self.sources.chain_hash_at(source, duplicate.seq)
         };
+        // We keep only recent chain hashes, and this one is too old. We refuse the batch, so the
+        // source calls `resume` and compares the lake's head itself.
         let Some(stored_chain) = stored_chain else {
             // Too old to compare here. The source compares it when it calls `resume`.
             let error = ChainError::Hole { expected: head.seq + 1, found: duplicate.seq };
@@ -479,7 +483,8 @@ impl IngestWriter {
         self.start_maintenance();
     }
 
-    /// Writes the staged rows to a new data file, and commits it.
+    /// Writes the staged rows (those received since the last commit) to a new data file, and
+    /// commits it. This moves the table from the position `self.committed` to `self.staged`.
     fn write_staged_rows(&mut self) -> Result<(), StoreError> {
         self.rows_bytes = StagedBytes::default();
         let mut rows = std::mem::take(&mut self.rows);
@@ -487,8 +492,9 @@ impl IngestWriter {
         let now = self.retention.clock_mut().corrected_receive_time((self.clock)());
         let has_clock_jumped = now.0.abs_diff(self.received_at.0) > CLOCK_JUMP_THRESHOLD_US;
 
-        // A checkpoint's time is the receive time of its last records, and must be valid for all
-        // that it seals. After a clock jump, the earlier records are therefore sealed first.
+        // A signed checkpoint has one time, which must be valid for all records that it seals.
+        // After a clock jump, no time fits both the earlier records and these, so we seal the
+        // earlier ones first. If that fails, another attempt is scheduled at once.
         if has_clock_jumped && let Err(error) = self.write_checkpoint() {
             self.checkpoint_at = Some(Instant::now());
             return Err(error);

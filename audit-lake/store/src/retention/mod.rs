@@ -109,50 +109,55 @@ pub(crate) struct RetentionJob {
 }
 
 impl RetentionJob {
-    /// Prepares the commit that deletes the expired records, or returns `None` if there are none.
-    /// Records are deleted in whole derived parts, so that the derived tables lose the same ones.
+    /// Prepares the commit that deletes the audit records from before `self.cutoff`. Returns `None`
+    /// if nothing may be deleted.
+    ///
+    /// The derived (summary) tables are stored in parts, each covering a range of records, and must
+    /// lose the same records. The deletion therefore ends where a part ends.
     pub(crate) fn prepare_deletion(self) -> Result<Option<TableChange>, StoreError> {
         // A part has expired if its newest record was received before the cutoff.
         let lake = self.table.parent().unwrap_or(&self.table);
         let parts = derived::manifest_or_empty(lake, self.key.public_key()).parts;
         let expired_parts = parts.iter().take_while(|part| part.newest < self.cutoff.0);
         let Some(last_expired) = expired_parts.last() else { return Ok(None) };
-        let end = last_expired.end_index();
+        let expired_end = last_expired.end_index();
 
-        let is_already_deleted = end <= self.start_position.frontier.size();
+        let is_already_deleted = expired_end <= self.start_position.frontier.size();
         if is_already_deleted {
             return Ok(None);
         }
 
         // Receive times are not signed, so a checkpoint must confirm the age of the records.
-        if !self.is_sealed_before_cutoff(lake, end)? {
+        if !self.is_sealed_before_cutoff(lake, expired_end)? {
             tracing::error!(
-                end,
+                end = expired_end,
                 "records appear to be expired, but no checkpoint of that age seals them; keeping them; run `writ audit verify`"
             );
             return Ok(None);
         }
 
-        let position = advance_position(&self.table, &self.files, self.start_position, end)?;
+        // Compute the Merkle tree and each source's last record as of the last expired record.
+        let position =
+            advance_position(&self.table, &self.files, self.start_position, expired_end)?;
         let replaced: Vec<DataFile> =
-            self.files.iter().take_while(|file| file.first < end).cloned().collect();
+            self.files.iter().take_while(|file| file.first < expired_end).cloned().collect();
 
         // The last file may also hold records that have not expired. They move to a new file.
         let mut remainder = None;
         if let Some(last_file) = replaced.last()
-            && last_file.end_index() > end
+            && last_file.end_index() > expired_end
         {
             let batches = data_files::read_batches(&self.table, std::slice::from_ref(last_file));
             let kept_batches = batches.filter_map(|batch| match batch {
-                Ok(batch) => rows_at_or_after_index(&batch, end).map(Ok),
+                Ok(batch) => rows_at_or_after_index(&batch, expired_end).map(Ok),
                 Err(error) => Some(Err(error)),
             });
-            let kept_count = last_file.end_index() - end;
-            let new_file = data_files::write(&self.table, end, kept_count, kept_batches)?;
+            let kept_count = last_file.end_index() - expired_end;
+            let new_file = data_files::write(&self.table, expired_end, kept_count, kept_batches)?;
             remainder = Some(new_file);
         }
 
-        // The signed position after the deleted records keeps the later records verifiable.
+        // A verifier cannot hash deleted records, so we sign that position for it to start from.
         let retirement = Retirement {
             lake: self.lake,
             frontier: position.frontier.to_bytes(),

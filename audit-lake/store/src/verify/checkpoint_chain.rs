@@ -219,8 +219,12 @@ impl TrustedCheckpoints {
         std::mem::swap(&mut self.findings, findings);
     }
 
-    /// Checks `position` against the checkpoints of exactly that tree size. `sealed` is the number
-    /// of records verified by a checkpoint so far, and advances if a root matches.
+    /// Compares `position`, which was computed from the records read so far, with each signed
+    /// checkpoint for that number of records. Both hold a Merkle root and the last record (the
+    /// head) of each source. Differences are added to `findings`.
+    ///
+    /// `sealed` is the number of records that a checkpoint has confirmed, and advances if a root
+    /// matches.
     pub(super) fn check_checkpoints_at_position(
         &self,
         position: &LakePosition,

@@ -20,9 +20,12 @@ use crate::derived::{
 };
 use crate::records::columns;
 
-/// Derives the tables again and compares them, starting with the first part that has records after
-/// `begun`. `manifest` is the manifest, which must be read before `log` because the lake may be
-/// running.
+/// Checks the derived tables, which summarize the audit records, by deriving them again from the
+/// records. Each difference is added to `findings`.
+///
+/// The tables are stored in parts, each covering a range of records. `begun` is the first record
+/// that the caller has verified, and the parts before it are skipped. `manifest` lists the parts,
+/// or says why it cannot be trusted. It must be read before `log`, because the lake may be running.
 pub fn check(
     lake: &Path,
     manifest: Result<DerivedManifest, String>,
@@ -58,6 +61,7 @@ pub fn check(
         }
     }
 
+    // Finally, check the files that hold the records of unfinished statements and sessions.
     check_open_record_files(&verifier, &manifest, keys, &mut report_altered);
 }
 
@@ -146,15 +150,21 @@ impl<'a> DerivedVerifier<'a> {
         Ok(Self { lake, files, from: manifest.begin, open, has_set_aside })
     }
 
-    /// Derives a part again, step by step, and calls `report_altered` with the path and the problem
-    /// of each file that differs. Fails only if the part cannot be derived again.
+    /// Derives one part of the derived tables again from the records, and calls `report_altered`
+    /// with the path and the problem of each file that differs. Fails only if the part cannot be
+    /// derived.
+    ///
+    /// The part was built in steps, each for a range of records, and we repeat the same steps. A
+    /// step passes the records of unfinished statements and sessions (the open records) to the
+    /// next, as the last element of `self.open`.
     fn verify_part(
         &mut self,
         part: &DerivedPart,
         derive: Deriver,
         report_altered: &mut impl FnMut(&str, String),
     ) -> Result<(), crate::error::StoreError> {
-        // A later verification starts from this file, once the earlier records are deleted.
+        // The part stores the open records that it started from. Once retention has deleted the
+        // earlier records, verification has to trust this file, so we check it while we can.
         if let Some(open_file) = &part.open_at_start
             && let Some(expected) = self.open.last()
             && let Err(reason) = compare_file_with_expected_rows(self.lake, open_file, expected)
@@ -171,7 +181,7 @@ impl<'a> DerivedVerifier<'a> {
                 derive(self.lake, &self.files, self.from..*end, open_before)?;
             self.from = *end;
 
-            // If the open records are set aside, the next step starts with none.
+            // Open records that are too large are set aside, and the next step starts with none.
             let schema = open.schema();
             self.open.push(open);
             if is_set_aside {
@@ -190,6 +200,7 @@ impl<'a> DerivedVerifier<'a> {
             }
         }
 
+        // Report each file that differed in some step, or that has rows left over.
         for (table, comparison) in comparisons {
             if let Err(reason) = comparison.finish()
                 && let Some(file) = part.files.get(&table)

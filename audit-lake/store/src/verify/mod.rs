@@ -178,22 +178,25 @@ pub fn verify_lake(
     format::check_directory(lake)?;
     let table = lake.join(table::DIRECTORY);
 
-    // Everything that refers to commits is read before the log. A running lake may commit
-    // meanwhile, but it never seals what is not committed.
+    // The signed checkpoints, the derived tables' manifest and the control planes' log heads all
+    // refer to commits. A running lake may commit while we read, so we read the commit log last. It
+    // then has every commit that the others refer to.
     let mut checkpoints = retry_if_files_vanish(|| checkpoint_chain::read(lake, keys))?;
     let manifest =
         crate::derived::read_verified_manifest(lake, keys).map_err(|error| error.to_string());
     let heads = retry_if_files_vanish(|| log_heads::read(lake))?;
     let mut log = replay_log_and_check_snapshots(&table)?;
 
-    // Check the checkpoints, and the signed orders that removed data.
+    // The log may in turn name newer checkpoints, so we load those too. Then we check the
+    // checkpoints, and the signed proofs for data that retention or an erasure removed.
     checkpoints.load_rest_and_check_links(lake, log.checkpoint, keys, external)?;
     let mut report = start_report(&mut log, &mut checkpoints);
     checkpoints.check_against_log(log.checkpoint, &report.lake, &mut report.findings);
     check_retention_proof(&log, keys, &mut report);
     check_erasure_orders(&mut log, keys, &mut report);
 
-    // Verify the records. With `since`, those that were sealed by then may be skipped.
+    // Verify the records. With `since`, those that a checkpoint had sealed by then may be skipped.
+    // `first_read` is the lake index at which the verification actually began.
     let from = since.map_or(0, |since| checkpoints.records_sealed_at(since));
     let first_read =
         records::verify_files(&table, &log, &checkpoints, heads, from, progress, &mut report);

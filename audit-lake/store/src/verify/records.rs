@@ -44,9 +44,11 @@ struct RecordVerifier<'a> {
     report: &'a mut VerifyReport,
 }
 
-/// Verifies the visible files from about record `from` onwards, and adds the results to `report`.
-/// Returns the first lake index that it read. Earlier records are taken from a checkpoint or from
-/// the log.
+/// Verifies the audit records in the table's data files against the commit log and the signed
+/// checkpoints, and adds the results to `report`. Returns the first lake index that it read.
+///
+/// Whole files before record `from` are skipped as far as a checkpoint vouches for them. `heads`
+/// compares the control planes' events with the latest ones that they reported.
 pub(super) fn verify_files(
     table: &Path,
     log: &DeltaLog,
@@ -60,6 +62,8 @@ pub(super) fn verify_files(
     let (skipped_files, position) = find_start_position(log, checkpoints, &files, from);
     let first_read = position.frontier.size();
 
+    // The verifier computes `position` (the Merkle tree and each source's last record) from the
+    // records, and `committed` from the log. The two must agree after every file.
     let mut verifier = RecordVerifier {
         log,
         checkpoints,
@@ -71,6 +75,7 @@ pub(super) fn verify_files(
         report,
     };
 
+    // A checkpoint may end exactly where we start.
     verifier.check_checkpoints_at_position();
 
     // The files are read in parallel, but their records must be verified in order.
@@ -96,8 +101,12 @@ pub(super) fn verify_files(
     first_read
 }
 
-/// Returns the number of files to skip and the position after them: the last sealed file boundary
-/// before record `from`.
+/// Decides where a verification that needs only the records from index `from` can start. Returns
+/// the number of files to skip, and the position (the Merkle tree and each source's last record)
+/// after them.
+///
+/// This is the last file boundary up to `from` that a signed checkpoint confirms. If there is none,
+/// no file is skipped.
 fn find_start_position(
     log: &DeltaLog,
     checkpoints: &TrustedCheckpoints,
@@ -233,8 +242,12 @@ fn altered_file_finding(file: &DataFile, reason: String) -> Finding {
 }
 
 impl RecordVerifier<'_> {
-    /// Verifies one file. If its records disagree with the log, reports that and continues from the
-    /// log's position, so that one alteration is reported only once.
+    /// Verifies the records of one data file, which has already been read.
+    ///
+    /// A position is the Merkle tree and each source's last record at some point. After the file,
+    /// `self.position`, computed from the records, must equal `self.committed`, stated by the
+    /// commit log. If not, we continue from the log's position, so that one alteration is reported
+    /// only once.
     fn verify_file(
         &mut self,
         CommittedFile { file, .. }: &CommittedFile,
@@ -246,13 +259,14 @@ impl RecordVerifier<'_> {
             self.verify_file_records(file, &batches);
         }
 
-        // Find the position that the commits state for the end of this file.
+        // `self.log.steps` holds each file's change in position, keyed by record count. Apply
+        // those that fall within this file.
         let file_range = (Bound::Excluded(file.first), Bound::Included(file.end_index()));
         for (_, step) in self.log.steps.range(file_range) {
             self.committed.advance(step);
         }
 
-        // The position computed from the records must equal it.
+        // The two can be compared only if the log states a position for the end of this file.
         let ends_at_commit = self.log.steps.contains_key(&file.end_index());
         if ends_at_commit && self.position != self.committed {
             // A finding about a record, a column or the file itself already explains the mismatch.
@@ -328,7 +342,8 @@ impl RecordVerifier<'_> {
         let received = typed_column::<TimestampMicrosecondArray>(batch, columns::RECEIVED_COLUMN);
         let mut expected_rows = Vec::with_capacity(batch.num_rows());
         for row in 0..batch.num_rows() {
-            // A merged file has checkpoints inside; the one at its end is checked after it.
+            // A checkpoint can end in the middle of a file that was merged from several, so we look
+            // for one before each record. One at a file boundary is checked by `verify_file`.
             let index = self.position.frontier.size();
             if index > file.first {
                 self.check_checkpoints_at_position();
@@ -338,6 +353,8 @@ impl RecordVerifier<'_> {
             let bytes = records.value(row);
             self.position.frontier.push(merkle::leaf_hash(bytes));
 
+            // Rebuild the row that the lake should have stored. The record's bytes determine all
+            // columns but the receive time, which we accept if the checkpoints make it plausible.
             let location = RecordLocation { file, index };
             let verified =
                 self.verify_record(&location, sources.value(row), chains.value(row), bytes);

@@ -137,8 +137,12 @@ impl WitnessingState {
         Some((progress, self.notes.iter().find(|it| Some(it.size) == progress.pending_size())?))
     }
 
-    /// Records a witness's reply to the request to cosign its pending tree. `records` is the number
-    /// of records that the lake has sealed. Returns true if the request should be repeated at once.
+    /// Records a witness's reply to the request to cosign a checkpoint. Returns true if the request
+    /// should be repeated at once, which happens only with `may_repeat`.
+    ///
+    /// A witness is an external service that cosigns a checkpoint (a note) if a proof shows that
+    /// its Merkle tree extends the last one that the witness saw. The note is pending until the
+    /// witness has answered for it. `records` is the number of records that the lake has sealed.
     pub(super) fn apply_reply(
         &mut self,
         witness: &Witness,
@@ -158,6 +162,7 @@ impl WitnessingState {
         // A success or a repeated request returns. Every other reply yields a problem to record.
         let description = reply.describe_failure();
         let problem = match reply {
+            // The cosignature counts only if it verifies with the witness's key.
             WitnessReply::Cosigned(lines) => match note.add_cosignature(&witness.key, &lines) {
                 Some(cosigned_at) => {
                     progress.record_cosignature(note.size, cosigned_at);
@@ -165,12 +170,14 @@ impl WitnessingState {
                 }
                 None => description,
             },
-            // The witness already has a larger tree, so it cannot cosign this one.
+            // The witness already has a larger tree, so it cannot cosign this one. If that tree is
+            // larger than the lake's own, the lake may have lost records.
             WitnessReply::OtherSize(size) if size > note.size => {
                 progress.pending = None;
                 if size > records { describe_witness_ahead(size, records) } else { description }
             }
-            // The proof must start from the size that the witness reports.
+            // Our proof started from the wrong tree. We note the size that the witness reports, and
+            // ask again with a proof from there.
             WitnessReply::OtherSize(size) => {
                 if may_repeat && progress.accepts_size(size) {
                     progress.size = size;
@@ -196,7 +203,11 @@ impl WitnessingState {
         false
     }
 
-    /// Archives the latest note that has a quorum if that is due, drops the notes that are no longer needed, and stores the state.
+    /// Completes a round of asking the witnesses to cosign a checkpoint, and stores the state.
+    ///
+    /// A note is a checkpoint with its cosignatures, and has a quorum once enough witnesses have
+    /// signed it. The latest such note is archived at intervals, and notes that are no longer
+    /// needed are dropped.
     pub(super) fn finish_round(
         &mut self,
         policy: &WitnessPolicy,

@@ -52,7 +52,11 @@ pub struct CheckpointSubmitter {
 }
 
 impl CheckpointSubmitter {
-    /// Loads the stored state, and adapts it to the policy. Returns `None` if the lake has no witnesses.
+    /// Prepares the task that sends the lake's checkpoints to its witnesses, which are external
+    /// services that cosign them. Returns `None` if no witnesses are configured.
+    ///
+    /// The progress of each witness is stored from earlier runs, and is adapted here to the policy,
+    /// which lists the witnesses.
     pub fn open(
         config: Option<&WitnessConfig>,
         lake: &Arc<LakeState>,
@@ -63,7 +67,8 @@ impl CheckpointSubmitter {
         let mut state = WitnessingState::read(&lake.directory);
         let Some(config) = config.cloned() else {
             if !state.witnesses.is_empty() {
-                // The entries stay, so that removing the witnesses raises the same alert as losing them.
+                // Whoever removes the witnesses could be hiding tampering. We keep their entries
+                // and mark them as failing, which raises the same alert as losing them.
                 let problem = "is no longer asked: the lake has no `witness_policy`";
                 for progress in state.witnesses.values_mut() {
                     progress.give_up(problem, clock());
@@ -73,7 +78,8 @@ impl CheckpointSubmitter {
             return Ok(None);
         };
 
-        // The policy must list this lake's key. State from another origin or key is discarded.
+        // The origin is the name and key by which witnesses know this lake, and the policy must
+        // list it. Stored checkpoints (notes) from another origin are useless, so we start over.
         let origin = config
             .policy
             .lake_with_key(key.public_key())
@@ -125,18 +131,22 @@ impl CheckpointSubmitter {
         let _stopped: Option<()> = stop.run_until_cancelled(rounds).await;
     }
 
-    /// Asks every witness to cosign `tree`, and stores the results.
+    /// Asks every witness to cosign the Merkle tree `tree`, and stores the results. A witness is an
+    /// external service whose signature shows that the lake has not rewritten its history.
     async fn run_round(
         &mut self,
         tree: &MerkleFrontier,
         stop: &CancellationToken,
     ) -> Result<(), StoreError> {
-        // The note is stored before it is sent, so a witness never has a tree that the lake lacks.
+        // A verifier treats a tree that only a witness knows as a rollback of the lake. So we store
+        // the signed statement of the tree (the note) before any witness sees it.
         let note = CheckpointNote::sign(&self.origin, tree, &self.key);
         self.state.start_round(tree, note);
         run_blocking(|| self.store_and_mirror_state())?;
 
-        // A first reply may only reveal the size of a witness's tree. That witness is asked again.
+        // A request must prove that `tree` extends the last tree that the witness saw. If we
+        // assumed the wrong one, the reply tells us its size, and the witness stays in `waiting`
+        // for another attempt.
         let policy = self.config.policy.clone();
         let mut waiting: Vec<&Witness> = policy.witnesses().iter().collect();
         for attempts_left in (0..REQUESTS_PER_ROUND).rev() {

@@ -16,9 +16,12 @@ use crate::lake_state::LakeState;
 use crate::records::columns::RECORD_COLUMN;
 use crate::records::data_files::records_per_read_batch;
 
-/// Proves that the tree of `new` records extends that of `old`. The error is a phrase that follows the witness's name.
+/// Builds the proof that the Merkle tree of the first `new` records extends the tree of the first
+/// `old` records. A witness needs it before it cosigns the larger tree. The error is a phrase that
+/// follows the witness's name in a message.
 ///
-/// Reading starts after the `known` tree. If the lake has lost its state, it starts at the first retained record.
+/// The proof is computed by reading the records. `known` is a saved tree of earlier records, which
+/// lets us skip those.
 pub(super) fn prove_consistency(
     lake: &LakeState,
     known: MerkleFrontier,
