@@ -149,11 +149,12 @@ struct ConfigFollower {
     renew_at: Timestamp,
 }
 
-/// Starts the follower. If a last known good configuration is on disk, it is applied before this
-/// returns.
+/// Starts the follower, a task that receives this node's configuration and commands from the
+/// control plane. The returned handle gives access to them.
 ///
-/// Staleness counts from `last_contact`. It starts at the value saved before the node stopped, or at
-/// the time that the configuration was signed.
+/// If an earlier run saved a configuration, it is applied before this returns, so that the node can
+/// serve while the control plane is unreachable. Its staleness counts from the saved time of the
+/// last contact, or else from the time that it was signed.
 pub fn start_follower(
     node: NodeConfig,
     identity: NodeIdentity,
@@ -205,8 +206,9 @@ pub fn start_follower(
 }
 
 impl ConfigFollower {
-    /// Applies what an earlier run has saved: the node's removal, or else its last known good
-    /// configuration.
+    /// Applies what an earlier run has saved on disk: the node's removal from the fleet, or else
+    /// the last configuration that it accepted. This lets a node start while the control plane is
+    /// unreachable. An unusable configuration is ignored.
     fn restore_saved_state(&mut self) -> Result<(), NodeError> {
         // A removed node serves nothing, unless it has been readmitted since.
         if let Some(removal) = NodeRemoval::load(&self.node.data_dir)? {
@@ -230,7 +232,8 @@ impl ConfigFollower {
 
         match loaded {
             Ok(issued_at) => {
-                // Staleness counts from the last contact before the restart, not from now.
+                // A configuration becomes stale after too long without contact with the control
+                // plane. A restart must not reset that time, so the last contact is restored.
                 let now = (self.ports.clock)();
                 let contact = self.contact_file.load_for_epoch(self.store.epoch(), issued_at, now);
                 self.last_contact.send_replace(contact);
@@ -309,7 +312,9 @@ impl ConfigFollower {
         std::future::pending().await
     }
 
-    /// Runs one connection until it ends. Returns `Ok` if it ended normally.
+    /// Runs one connection to the control plane: handles its messages, and sends it command replies
+    /// and heartbeats. Returns `Ok` if the stream ended normally, the certificate was renewed, or
+    /// the node was already known to be removed. The error describes any other end.
     async fn run_connection(&mut self) -> Result<(), String> {
         self.renew_certificate_if_due().await;
         if self.is_removed() {
@@ -321,6 +326,7 @@ impl ConfigFollower {
 
         self.has_sent_config = false;
         let mut heartbeat_timer = tokio::time::interval(HEARTBEAT_INTERVAL);
+        // Large messages arrive in chunks, which this puts together.
         let mut assembler = ChunkAssembler::default();
         // Discard replies to requests from the previous connection.
         while self.replies.try_recv().is_ok() {}
@@ -330,6 +336,7 @@ impl ConfigFollower {
                 received = incoming.next() => match received {
                     Some(Ok(envelope)) => self.handle_envelope(envelope, &mut assembler, &outbox).await?,
                     Some(Err(status)) => {
+                        // The error may say that this node was removed, which is then applied.
                         self.handle_removal_status(&status);
                         return Err(format_error_chain(&status));
                     }
@@ -404,6 +411,9 @@ impl ConfigFollower {
     }
 
     /// Handles one message from the control plane. An error ends the connection.
+    ///
+    /// Each version of the configuration has a number, its epoch. It arrives whole (`Snapshot`) or
+    /// as changes (`Delta`), and the node acknowledges or rejects it on `send`.
     async fn handle_message(
         &mut self,
         message: Option<FromControl>,
@@ -424,6 +434,8 @@ impl ConfigFollower {
             }
             Some(FromControl::Keepalive(keepalive)) => {
                 let has_newest_epoch = self.handle_keepalive(keepalive, send).await?;
+                // Contact keeps the configuration from becoming stale, so it counts only if the
+                // node has the newest one.
                 if has_newest_epoch {
                     self.record_contact();
                 }

@@ -36,11 +36,17 @@ impl HandshakeLimiter {
         Self { in_progress: VecDeque::new(), capacity: room.max(HANDSHAKES_MAX) }
     }
 
-    /// Runs a client's handshake. Returns `None` if it timed out or was evicted.
+    /// Returns a future that runs a client's `handshake`, and yields `None` if it times out or is
+    /// evicted.
+    ///
+    /// Only `capacity` handshakes may run at once. A further one evicts the oldest, so that stalled
+    /// clients cannot keep new ones out.
     pub fn run_handshake<F: Future>(
         &mut self,
         handshake: F,
     ) -> impl Future<Output = Option<F::Output>> + use<F> {
+        // Notifying this aborts the handshake. The queue has a weak reference to it, which is dead
+        // once the handshake has ended.
         let eviction = Arc::new(Notify::new());
 
         // At the limit, first forget the handshakes that have ended, which is usually most of them.

@@ -84,8 +84,10 @@ impl RetryingChannel {
         let header_value = http::HeaderValue::from_str(&request_id)?;
         parts.headers.insert(REQUEST_ID_HEADER, header_value);
 
+        // A connection error is turned into a gRPC status, so that all failures are handled alike.
+        // `failures` remembers them, to choose the response if every attempt fails.
         let deadline = Instant::now() + RETRY_WINDOW;
-        let mut outcome = RetryOutcome::default();
+        let mut failures = RetryOutcome::default();
         loop {
             let body = Body::new(Full::new(body_bytes.clone()));
             let attempt = http::Request::from_parts(parts.clone(), body);
@@ -99,9 +101,9 @@ impl RetryingChannel {
                 return Ok(answer);
             }
 
-            outcome.record_failure(&answer);
+            failures.record_failure(&answer);
             if Instant::now() >= deadline {
-                return Ok(outcome.final_response(answer));
+                return Ok(failures.final_response(answer));
             }
 
             tokio::time::sleep(RETRY_DELAY).await;

@@ -72,11 +72,14 @@ impl<S: Unpin> PrefaceTimeout<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<S> {
+    /// Reads from the client, and fails if it has not sent the HTTP/2 connection preface by the
+    /// deadline. This keeps a silent client from holding the connection open.
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        // This is called only for its error, which it returns once the connection must stop.
         self.stream_unless_stopped(cx)?;
 
         // Once the preface is complete, reads have no deadline.
