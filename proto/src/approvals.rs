@@ -80,6 +80,7 @@ impl From<&ApprovalStep> for v1::ApprovalStep {
 impl TryFrom<v1::Template> for Template {
     type Error = ConvertError;
 
+    /// Converts a template, which is a statement that is approved in advance, from its wire format.
     fn try_from(wire: v1::Template) -> Result<Self, ConvertError> {
         let v1::Template {
             name,

@@ -195,6 +195,8 @@ fn limited_login_from_wire(wire: v1::LimitedLogin) -> Result<Box<LimitedLogin>, 
 
 impl TryFrom<v1::Database> for Database {
     type Error = ConvertError;
+    /// Converts a database's configuration from its wire format. Fails on a value that is unknown
+    /// or out of range.
     fn try_from(wire: v1::Database) -> Result<Self, ConvertError> {
         let v1::Database {
             name,
@@ -262,8 +264,8 @@ impl TryFrom<v1::Database> for Database {
                 let v1::ClientCertificate { certificate_file, key_file } = files;
                 ClientCertificate { certificate_file, key_file }
             }),
-            // E2: ignoring an unparsable rule would leave the principal with the login's role, so
-            // fail instead.
+            // These rules assign database roles to principals. Skipping an unparsable one would
+            // leave its principal with the login's own role, so it is an error (E2).
             roles: roles.iter().map(|rule| parse_role_rule(rule)).collect::<Result<_, _>>()?,
             restricted: restricted.map(limited_login_from_wire).transpose()?,
             writer: writer.map(limited_login_from_wire).transpose()?,
@@ -403,6 +405,8 @@ impl From<&ColumnClassification> for v1::ColumnClassification {
 
 impl TryFrom<v1::Environment> for Environment {
     type Error = ConvertError;
+    /// Converts an environment's settings from their wire format. `when_stale` says what an edge
+    /// does once its configuration is older than the staleness limit.
     fn try_from(wire: v1::Environment) -> Result<Self, ConvertError> {
         let v1::Environment {
             name,
