@@ -251,12 +251,9 @@ impl CodeTracker {
             _ if is_aggregate => {
                 self.combined_function_facts(&definition.support, resolver, script)?
             }
-            // The source of an internal function is the name of the built-in code that it runs.
-            // Every built-in function of that name must be harmless.
             "internal" => {
-                let namesakes = catalog.functions_named(source?);
-                let mut builtins = namesakes.filter(|namesake| namesake.oid < FIRST_USER_OID);
-                if !builtins.all(builtin_functions::only_computes_or_reads) {
+                if !is_harmless_internal_function(catalog, source?, definition.extension.is_some())
+                {
                     return None;
                 }
                 Rc::default()
@@ -511,6 +508,21 @@ impl NameResolver<'_> {
         self.too_deep |= !fits;
         fits
     }
+}
+
+/// Returns true if a function in `LANGUAGE internal` is harmless. Its source is the C `symbol` of the server's code
+/// that it runs, which is usually also the name of a built-in function.
+fn is_harmless_internal_function(catalog: &Catalog, symbol: &str, is_of_extension: bool) -> bool {
+    let namesakes = catalog.functions_named(symbol);
+    let mut builtins = namesakes.filter(|namesake| namesake.oid < FIRST_USER_OID).peekable();
+    if builtins.peek().is_some() {
+        return builtins.all(builtin_functions::only_computes_or_reads);
+    }
+
+    // Any other symbol could be the code of `set_config` or `lo_export`. Extensions use such symbols for the casts of
+    // their types, and `CREATE TYPE … AS RANGE` for its constructors.
+    let is_range_constructor = symbol.trim_start_matches("multi").starts_with("range_constructor");
+    is_of_extension || is_range_constructor
 }
 
 fn is_relation_object(kind: pb::ObjectType) -> bool {

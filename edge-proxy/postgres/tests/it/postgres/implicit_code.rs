@@ -416,7 +416,9 @@ fn reads_by_cast_and_domain_functions_count_as_statement_reads() {
         CREATE FUNCTION known(text) RETURNS boolean LANGUAGE sql STABLE
           AS 'SELECT EXISTS (SELECT 1 FROM public.customers WHERE ssn = $1)';
         CREATE DOMAIN known_ssn AS text CHECK (known(VALUE));
-        CREATE TABLE tree (id int PRIMARY KEY, parent int REFERENCES tree ON DELETE SET NULL, label text CHECK (known(label)));";
+        CREATE TABLE tree (id int PRIMARY KEY, parent int REFERENCES tree ON DELETE SET NULL, label text CHECK (known(label)));
+        CREATE FUNCTION configure(text, text, bool) RETURNS text LANGUAGE internal AS 'set_config_by_name';
+        CREATE TYPE span AS RANGE (subtype = float8);";
     assert_eq!(server.run_script(script), "");
     let catalog = catalog(&server);
     let reads_ssn = |text: &str| {
@@ -438,6 +440,12 @@ fn reads_by_cast_and_domain_functions_count_as_statement_reads() {
     // The foreign key sets `parent` to NULL, which runs the check.
     let delete = analyze("DELETE FROM tree WHERE id = 1", &catalog, &NameContext::default());
     assert!(delete.facts().functions.contains("public.known"));
+
+    // A wrapper of the server's own code is trusted only if that code is known.
+    let is_opaque =
+        |text| !analyze(text, &catalog, &NameContext::default()).facts().opaque.is_empty();
+    assert!(is_opaque("SELECT configure('role', 'none', false)"));
+    assert!(!is_opaque("SELECT span(1, 2)"), "control");
 }
 
 #[test]
