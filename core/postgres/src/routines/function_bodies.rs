@@ -10,7 +10,7 @@ use std::rc::Rc;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::implicit_code::FunctionBody;
-use writ_model::{Function, OpaqueReason, StatementFacts, StatementKind};
+use writ_model::{Catalog, Function, OpaqueReason, StatementFacts, StatementKind};
 
 use crate::analyzer::state::FunctionBodyCache;
 use crate::analyzer::{
