@@ -209,8 +209,8 @@ impl MysqlGate {
             policy
         });
 
-        // An edge that has been out of contact with the control plane for too long refuses
-        // statements. That condition is temporary, so the client gets a SQLSTATE that says so.
+        // An edge whose configuration or catalog is too old refuses statements. That condition is
+        // temporary, so the client gets a SQLSTATE that says so.
         if self.stale_refusal(&outcome.analysis.facts).is_some() {
             outcome.sqlstate = sqlstate::UNAVAILABLE;
         }

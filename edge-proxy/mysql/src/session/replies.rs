@@ -139,7 +139,7 @@ impl MysqlSession {
                     self.send_to_client(&payload, cx);
                 }
             }
-            // self.on_own => The remaining steps are the edge's own statements.
+            // The remaining steps are the edge's own statements.
             _ => self.on_own_step_packet(exchange, step, part, payload)?,
         }
 
@@ -170,7 +170,7 @@ impl MysqlSession {
                 // This query checks whether the client's statement would discard data. If it fails,
                 // the default answer stands: data may be lost, so an approval is needed.
                 ExchangeStep::CheckData => {}
-                // return Err => After any other failure, the state of the session is unknown.
+                // After any other failure, the state of the session is unknown.
                 _ => return Err(own_statement_failure(&payload)),
             },
             // Keep the row for `finish_own_step`. The query has also overwritten `FOUND_ROWS()`.
@@ -202,10 +202,10 @@ impl MysqlSession {
             // The edge sets a savepoint so that it can undo the client's write. A savepoint has no
             // effect outside a transaction, so in that case the edge starts a transaction of its
             // own next.
-            // exchange => Remember which of the two ways to undo the write is now in place.
             ExchangeStep::Savepoint if is_autocommit && !is_in_transaction => {
                 exchange.steps.push_front(ExchangeStep::DisableAutocommit);
             }
+            // Remember which of the two ways to undo the write is now in place.
             ExchangeStep::Savepoint => exchange.undo = UndoScope::Savepoint,
             ExchangeStep::DisableAutocommit => exchange.undo = UndoScope::OwnTransaction,
             // The check returns 0 if the client's statement would discard no data.

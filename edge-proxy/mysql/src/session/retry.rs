@@ -32,9 +32,9 @@ pub(super) fn find_changed_parser_settings(
     })
 }
 
-/// Rewords `error` if it refuses a statement that still waits for an approval. The MySQL protocol
-/// cannot ask a client to wait, so the new text says who must approve, and that the client should
-/// run the statement again afterwards. Any other error is left as it is.
+/// Rewords `error` if it refuses a statement that still waits for an approval. The new text says who
+/// must approve, and that the client should run the statement again afterwards. Any other error is
+/// left as it is.
 ///
 /// `latest_request` describes the session's latest approval request, whereas `request` is the
 /// client's request to run the statement.

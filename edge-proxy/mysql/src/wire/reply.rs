@@ -174,7 +174,7 @@ impl ReplyReader {
         let is_ok = header == OK_HEADER;
         let is_error = header == ERROR_HEADER;
         // A row can start with the EOF byte too, but only as the length prefix of a value of at
-        // least 16 MiB. A short packet is therefore never a row.
+        // least 16 MiB. A short packet that starts with it is therefore never a row.
         let is_eof = header == EOF_HEADER && payload.len() < 9;
 
         let (part, next_state) = match *self {

@@ -234,7 +234,7 @@ impl MessageRedactor<'_> {
         let document = match first_byte {
             b'"' => documents::parse_hstore(text, start),
             b'<' => return self.redact_xml_element(text, start, replacements),
-            // None => A parenthesis can start only a row, which is handled below.
+            // A parenthesis can start only a row, which is handled below.
             b'(' => None,
             _ => documents::parse_json(text, start),
         };

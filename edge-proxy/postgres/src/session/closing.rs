@@ -101,12 +101,12 @@ pub fn on_upstream_while_closing<G: Gate>(
                 return (consumed, is_fully_consumed);
             }
             // The statements before an error are passed on first. A later call handles the error.
-            // { => The query has failed, so there is no commit left to wait for.
             server_tag::ERROR if last_completion_end > 0 => {
                 let replies = input.get(..last_completion_end).unwrap_or_default();
                 let consumed = session.on_upstream_bytes(replies, cx);
                 return (consumed, false);
             }
+            // The query has failed, so there is no commit left to wait for.
             server_tag::ERROR => {
                 note_series_failed(&mut session.protocol.replies);
                 return (0, true);

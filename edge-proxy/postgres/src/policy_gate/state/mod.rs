@@ -219,8 +219,8 @@ impl DatabaseState {
     }
 
     /// Returns the "scope" for `key`, and creates it on first use. A scope has the column masks and
-    /// the cached decisions that are shared by all sessions with the same user, role and search
-    /// path.
+    /// the cached decisions that are shared by all sessions with the same key, which includes the
+    /// client, the role and the search path.
     pub(super) fn get_or_create_scope(
         &self,
         key: ScopeKey,

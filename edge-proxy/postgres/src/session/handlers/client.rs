@@ -139,7 +139,7 @@ impl<G: Gate> Session<G> {
     /// Handles the client message ("frame") at the start of `input`, of which only the header may
     /// have arrived so far.
     ///
-    /// Returns `None` if the message must wait or the session has ended, and otherwise the number
+    /// Returns `None` if the message must wait or has caused a fatal error, and otherwise the count
     /// of bytes consumed. That is 0 if the message is to be streamed or discarded: its length is
     /// then stored in `protocol.frames`, and the caller consumes it as it arrives.
     fn on_frame(

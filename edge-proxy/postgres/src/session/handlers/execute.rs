@@ -164,9 +164,10 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             return LimitCheck::Kept;
         }
 
-        // A meter is needed if policy limits the rows, if the changed rows must be measured, or if
-        // an approval covers only so many. An Execute with a row limit needs one too if it has
-        // masked data: its portal can be suspended, and resume after DDL has changed its tables.
+        // A meter is needed if policy or an approval limits the rows, if the changed rows must be
+        // measured, or if concurrent DDL may force a rollback. In a session with masks, an Execute
+        // that reads user tables with a row limit needs one too: its portal can be suspended, and
+        // resume after DDL has changed those tables.
         let Session { gate, enforcer, protocol, freshness, lease, .. } = session;
         let replies = &mut protocol.replies;
         let facts = &decision.facts;

@@ -126,8 +126,8 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             return check;
         }
 
-        // A meter is needed if policy limits the rows, if the changed rows must be measured, or if
-        // an approval covers only so many. A denied statement does not run, so it needs none.
+        // A meter is needed if policy or an approval limits the rows, if the changed rows must be
+        // measured, or if concurrent DDL may force a rollback. A denied statement needs none.
         let policy = &decision.policy;
         let is_denied = matches!(policy.verdict, Verdict::Deny(_));
         let portal = None;

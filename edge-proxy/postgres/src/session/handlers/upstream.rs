@@ -637,7 +637,7 @@ impl ReplyTracker {
     /// Does the bookkeeping for a server message that goes to the client unchanged. If the message
     /// completes the oldest unanswered request, that request is removed from `pending`.
     ///
-    /// Fails if the message cannot be the answer to that request, which is a protocol violation.
+    /// Fails if a ParseComplete, BindComplete or CloseComplete does not answer that request.
     #[inline]
     fn match_pass_through_to_request(
         &mut self,

@@ -470,8 +470,8 @@ fn count_changed_rows(
     let mut excess =
         meter.on_rows_changed(facts, rows_reported, rows_stored, gate.budgets(), cx.now)?;
 
-    // An approval might allow this many rows. The gate remembers the count, so that a retry of the
-    // same SQL is judged by it, and says whether that retry would be held for approval.
+    // An approval might allow this many rows. The gate says whether a retry of the same SQL with
+    // this count would be held for approval, and if so remembers the count for that retry.
     if matches!(excess, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_)) {
         let is_held = gate.note_rolled_back(&decision.text, meter.measurement(), cx.now);
         if let CutoffReason::Affected { holds_retry, .. } = &mut excess {
