@@ -145,7 +145,10 @@ impl FreshnessTracker {
     /// Resets the per-message state after a client message is consumed.
     #[inline]
     pub(crate) fn reset_per_message_state(&mut self) {
-        self.rechecks = None;
+        // The test avoids a call of the destructor for every message.
+        if self.rechecks.is_some() {
+            self.rechecks = None;
+        }
         self.probe_retries.0 = 0;
     }
 
