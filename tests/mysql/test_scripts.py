@@ -177,9 +177,20 @@ def test_a_script_cannot_store_masks_through_a_variable(dev, shop):
     assign = "SET @kept = (SELECT {} FROM customers WHERE id = 1)" if shop.is_mysql else "SELECT set_config('my.kept', {}::text, true) FROM customers WHERE id = 1"
     store = f"UPDATE {table} SET copy = " + ("@kept" if shop.is_mysql else "current_setting('my.kept')")
     assert "masked for you" in refused(shop, assign.format("ssn"), store)
+    if shop.is_mysql:
+        for keep in "DO last_insert_id((SELECT ssn FROM customers WHERE id = 1))", "SET wait_timeout = (SELECT ssn FROM customers WHERE id = 1)":
+            assert "masked for you" in refused(shop, keep, "DELETE FROM orders"), keep
 
     assert run_script(dev, approved(shop, assign.format("id"), store, f"DELETE FROM {table} WHERE id = 2", "UPDATE products SET stock = stock"))["status"] == "succeeded"
     assert shop.count(table, "copy = '1'") == 1, "control"
+
+
+@postgresql_only
+def test_maintenance_of_many_tables_needs_a_script_without_a_transaction(shop):
+    for statement in "CLUSTER", "REINDEX SCHEMA public", "REINDEX (VERBOSE) DATABASE shop":
+        assert "--no-transaction" in refused(shop, "DELETE FROM orders", statement), statement
+
+    assert approved(shop, "DELETE FROM orders", "SELECT 1 AS concurrently", "REINDEX TABLE products"), "control"
 
 
 @postgresql_only

@@ -10,8 +10,8 @@ use writ_model::approval::script::{STATEMENTS_MAX, Script};
 use writ_model::digest::DigestBuilder;
 use writ_model::facts::{SessionEffect, ValueRetention};
 use writ_model::{
-    BindingDigest, Decision, Epoch, HoldTerms, StatementFacts, StatementKind, Timestamp, Verdict,
-    sqlstate,
+    BindingDigest, Decision, Epoch, HoldTerms, OpaqueReason, StatementFacts, StatementKind,
+    Timestamp, Verdict, sqlstate,
 };
 
 use crate::approval::{ApprovalPurpose, ApproverView, RequestContent};
@@ -381,7 +381,13 @@ pub(crate) fn stores_what_it_reads(facts: &StatementFacts) -> bool {
     let only_alters = facts.kinds.iter().all(|kind| matches!(kind, K::Alter | K::AlterNew));
     let writes_rows = is_modifying && !only_alters && !facts.writes.is_empty();
 
-    writes_rows || facts.rows.retention != ValueRetention::No
+    // Code that the analysis cannot read may keep its arguments anywhere.
+    let is_unread_code = |reason: &OpaqueReason| {
+        matches!(reason, OpaqueReason::UntrustedFunction(_) | OpaqueReason::UnverifiedCall(_))
+    };
+    let calls_unread_code = !is_ddl(facts) && facts.opaque.iter().any(is_unread_code);
+
+    writes_rows || calls_unread_code || facts.rows.retention != ValueRetention::No
 }
 
 fn distinct_columns<D: EngineDecision>(decisions: &[&D]) -> Vec<TouchedColumn> {

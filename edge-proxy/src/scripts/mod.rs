@@ -166,7 +166,7 @@ impl ScriptJob {
         let grant = approvals.start_script(submission, requester).await.map_err(|reason| {
             refusal(
                 format!("the script was not started: {reason}"),
-                "`writ approvals show` has its state",
+                "before you request it again, check with `writ approvals show` whether it has already run",
             )
         })?;
         let runner = Box::new(ScriptRunner::new(self, database, gate, script, statements));

@@ -75,8 +75,16 @@ fn record_session_state_uses(analyzer: &mut StatementAnalyzer<'_>) {
     analyzer.session.reads_session_values =
         !is_stored_code && (has_system_variable || calls_session_function);
 
-    // A variable can keep the values that the statement reads.
-    if has_user_variable && !analyzer.facts.reads.is_empty() {
+    // A variable, a setting or the argument of these functions can keep the values that the statement reads.
+    let calls_storing_function = analyzer
+        .facts
+        .functions
+        .iter()
+        .any(|function| function.ends_with(".last_insert_id") || function.ends_with(".setval"));
+    let is_set = analyzer.facts.kinds.contains(&StatementKind::Set);
+    let can_keep_values =
+        has_user_variable || is_set || (calls_storing_function && !is_stored_code);
+    if can_keep_values && !analyzer.facts.reads.is_empty() {
         analyzer.facts.rows.retention = ValueRetention::Kept;
     }
 }

@@ -13,15 +13,29 @@ use crate::gate::{Gate, PostgresDecision};
 fn needs_autocommit(sql: &str) -> bool {
     let statements = writ_postgres::normalize_statements(sql).unwrap_or_default();
     let words = statements.first().map(|it| it.words.to_ascii_lowercase()).unwrap_or_default();
-    let words: Vec<&str> = words.split('\0').collect();
+    let words: Vec<&str> = words.split('\0').filter(|word| !word.is_empty()).collect();
 
     match words.as_slice() {
         ["vacuum", ..]
         | ["create" | "drop", "database" | "tablespace", ..]
         | ["alter", "system", ..] => true,
-        ["refresh", ..] => false,
-        _ => words.contains(&"concurrently"),
+        // These commit after each table.
+        ["cluster"] | ["cluster", "verbose"] => true,
+        ["reindex", ..]
+            if matches!(reindex_object(&words), Some("schema" | "database" | "system")) =>
+        {
+            true
+        }
+        ["create" | "drop" | "alter" | "reindex", ..] => words.contains(&"concurrently"),
+        _ => false,
     }
+}
+
+/// Returns the kind of object that a REINDEX names. It follows the options.
+fn reindex_object<'w>(words: &[&'w str]) -> Option<&'w str> {
+    let is_object =
+        |word: &&str| matches!(*word, "index" | "table" | "schema" | "database" | "system");
+    words.iter().copied().find(is_object)
 }
 
 impl ScriptPlanner for PolicyGate {
