@@ -83,7 +83,7 @@ fn split_keys_and_values(document: &str) -> Vec<DocumentPart<'_>> {
     }
 
     // Quoted strings occur in JSON and in XML attributes. A document can be nested in a string of
-    // another, so opening and closing quotes cannot be told apart, and the text between any two
+    // another, so opening and closing quotes look the same, and the text between any two
     // quotes counts as a string. It is a key if `:` or `=` follows it.
     for quote in ['"', '\''] {
         let mut pieces = document.split(quote).skip(1).peekable();

@@ -303,7 +303,7 @@ fn suggest_template(
     }
     let syntax = template_syntax(databases, group)?;
 
-    // An ellipsis marks a text that was not recorded in full.
+    // An ellipsis marks SQL that was not recorded in full.
     let [first_example, second_example] = &group.examples;
     if first_example.contains('…') {
         return None;

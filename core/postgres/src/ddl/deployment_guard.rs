@@ -61,7 +61,7 @@ pub fn guarded_effects(
     names: &NameContext,
     allowance: &DeploymentAllowance,
 ) -> Result<GuardedEffects, OpaqueReason> {
-    // A text that is too large to parse usually consists of INSERTs, which are not guarded. Remove
+    // A query that is too large to parse usually consists of INSERTs, which are not guarded. Remove
     // them, and skip the parse if the rest cannot have a guarded statement either.
     let exceeds_limits = limits::check_and_estimate_depth(text).is_err();
     let without_inserts = exceeds_limits.then(|| limits::strip_insert_statements(text));

@@ -176,7 +176,7 @@ fn possible_declarations<'w, 't>(
             declarations.push(statement);
         }
         // The first declaration follows the keyword. DECLARE may also be a column's name, and the
-        // two cannot be told apart here, so every occurrence counts.
+        // two look the same here, so every occurrence counts.
         for (index, word) in statement.iter().enumerate() {
             if word.text.eq_ignore_ascii_case("declare") {
                 let after_declare = statement.get(index + 1..)?;

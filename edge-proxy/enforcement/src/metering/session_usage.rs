@@ -233,7 +233,7 @@ impl<S: Default> SessionUsage<S> {
             self.cursors_used_by(facts, portal).map(Into::into).collect();
         let (rows_left, bytes_left) = self.apply_cursor_limits(&cursor_names, &mut limits);
 
-        // Budgets limit usage over time, across statements. Load what is left of each.
+        // Budgets limit usage over time, across statements. Load the remainder of each.
         let balances = accounts.remaining(&limits.budgets, now);
         self.meter = Some(Box::new(StatementMeter {
             number: run.number,
