@@ -173,16 +173,26 @@ def test_a_script_cannot_store_masks_through_its_own_rename_or_view(dev, shop):
 
 
 def test_a_script_cannot_store_masks_through_a_variable(dev, shop):
-    table = shop.create_table(1, ", copy varchar(40)")
-    assign = "SET @kept = (SELECT {} FROM customers WHERE id = 1)" if shop.is_mysql else "SELECT set_config('my.kept', {}::text, true) FROM customers WHERE id = 1"
-    store = f"UPDATE {table} SET copy = " + ("@kept" if shop.is_mysql else "current_setting('my.kept')")
+    table = shop.create_table(1)
+    assign = "SET @kept = (SELECT {} FROM customers WHERE id = 7)" if shop.is_mysql else "SELECT set_config('my.kept', {}::text, true) FROM customers WHERE id = 7"
+    store = f"UPDATE {table} SET n = " + ("@kept" if shop.is_mysql else "current_setting('my.kept')::int")
     assert "masked for you" in refused(shop, assign.format("ssn"), store)
     if shop.is_mysql:
         for keep in "DO last_insert_id((SELECT ssn FROM customers WHERE id = 1))", "SET wait_timeout = (SELECT ssn FROM customers WHERE id = 1)":
             assert "masked for you" in refused(shop, keep, "DELETE FROM orders"), keep
 
-    assert run_script(dev, approved(shop, assign.format("id"), store, f"DELETE FROM {table} WHERE id = 2", "UPDATE products SET stock = stock"))["status"] == "succeeded"
-    assert shop.count(table, "copy = '1'") == 1, "control"
+    assert run_script(dev, approved(shop, assign.format("id"), store, "UPDATE products SET stock = stock"))["status"] == "succeeded"
+    assert shop.count(table, "n = 7") == 1, "control"
+
+
+@postgresql_only
+def test_a_script_cannot_pass_masks_to_code_that_writ_cannot_read(shop):
+    shop.direct("CREATE FUNCTION keep(value text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN EXECUTE format('SET my.kept = %L', value); END $$")
+    shop.create_table(1)
+    call = "SELECT /* writ:request-approval */ keep(id::text), {} FROM customers WHERE id = 1"
+
+    assert "masked for you" in refused(shop, call.format("ssn"), "DELETE FROM orders")
+    assert writ_json(shop.dev, *script_command(shop.dev, [call.format("id"), "DELETE FROM orders"]), token="DEVELOPER")["status"] == "pending", "control"
 
 
 @postgresql_only
