@@ -11,7 +11,9 @@ use datafusion::common::{JoinSide, JoinType};
 use datafusion::error::Result;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::window::StandardWindowExpr;
-use datafusion::physical_expr::{AcrossPartitions, ConstExpr, PhysicalExpr};
+use datafusion::physical_expr::{
+    AcrossPartitions, ConstExpr, Distribution, Partitioning, PhysicalExpr,
+};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
@@ -23,7 +25,9 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
-use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
+use datafusion::physical_plan::{
+    ChildSatisfactionOptions, ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions,
+};
 
 use super::RewriteRule;
 use crate::passthrough_exec::ExecutionStrategy;
@@ -60,6 +64,7 @@ pub fn physical_optimizer_rules() -> Vec<PhysicalRuleRef> {
         if rule.name().starts_with("FilterPushdown") {
             rules.extend(wrap_rule_in_filter_barriers(rule));
         } else if rule.name() == "SanityCheckPlan" {
+            rules.push(Arc::new(RewriteRule("partition_again", restore_required_partitioning)));
             rules.extend([Arc::new(RewriteRule("sort_again", restore_required_sorts)), rule]);
         } else {
             rules.push(rule);
@@ -258,6 +263,30 @@ fn remove_filter_barrier(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPl
     }
     let inside = plan.children().pop().cloned();
     Ok(inside.map_or(Transformed::no(plan), Transformed::yes))
+}
+
+/// Partitions an aggregate's input by its keys if it no longer is. DataFusion omits this step if the input is
+/// partitioned by a column that equals a constant key, later forgets that equality, and would then reject its own plan.
+fn restore_required_partitioning(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+    let Some(aggregate) = plan.downcast_ref::<AggregateExec>() else {
+        return Ok(Transformed::no(plan));
+    };
+    let input = aggregate.input();
+    let requirements = plan.input_distribution_requirements();
+    let Some(Distribution::KeyPartitioned(keys)) = requirements.child_distribution(0) else {
+        return Ok(Transformed::no(plan));
+    };
+
+    let options = ChildSatisfactionOptions::new().with_allow_subset(true);
+    if requirements.child_satisfaction(0, input.as_ref(), options)?.is_satisfied() {
+        return Ok(Transformed::no(plan));
+    }
+
+    let partition_count = input.properties().output_partitioning().partition_count();
+    let partitioning = Partitioning::Hash(keys.clone(), partition_count);
+    let partitioned = RepartitionExec::try_new(Arc::clone(input), partitioning)?;
+    let recompute = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
+    plan.replace_children(vec![Arc::new(partitioned)], recompute).map(Transformed::yes)
 }
 
 /// Sorts any input that lacks its required ordering. DataFusion removes a sort by a constant, later
