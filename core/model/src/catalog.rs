@@ -88,10 +88,10 @@ impl Relation {
         self.columns.iter().map(|c| c.name.clone()).collect()
     }
 
-    /// Returns true if the relation is in `pg_catalog` or `information_schema`.
+    /// Returns true if the relation is a system catalog.
     #[must_use]
     pub fn is_system(&self) -> bool {
-        self.schema == "pg_catalog" || self.schema == "information_schema"
+        crate::engine::DatabaseEngine::is_catalog_schema(&self.schema)
     }
 }
 

@@ -32,6 +32,8 @@ pub struct EngineProperties {
     pub identifier_quote: &'static str,
     /// The schema that statement facts give to its built-in functions.
     pub built_in_schema: &'static str,
+    /// The schemas of the system catalogs that a [`crate::Catalog`] lists.
+    pub catalog_schemas: &'static [&'static str],
     /// The built-in functions that are not trusted, but only signal the server and return no data.
     pub signaling_functions: &'static [&'static str],
     /// The schemas and names of the system tables whose rows hold values that the server sampled from other tables.
@@ -67,6 +69,7 @@ const POSTGRESQL: EngineProperties = EngineProperties {
     default_port: 5432,
     identifier_quote: "\"",
     built_in_schema: "pg_catalog",
+    catalog_schemas: &["pg_catalog", "information_schema"],
     signaling_functions: &["pg_cancel_backend", "pg_terminate_backend", "pg_reload_conf"],
     sample_tables: &[],
     is_sample_column: is_postgresql_sample_column,
@@ -108,6 +111,7 @@ const MYSQL: EngineProperties = EngineProperties {
     default_port: 3306,
     identifier_quote: "`",
     built_in_schema: MYSQL_BUILT_IN_SCHEMA,
+    catalog_schemas: &["information_schema"],
     signaling_functions: &[],
     sample_tables: &[("information_schema", "column_statistics"), ("mysql", "column_stats")],
     is_sample_column: |_, _, _| false,
@@ -132,6 +136,7 @@ impl DatabaseEngine {
 
     /// Returns the engine's properties.
     #[must_use]
+    #[inline]
     pub fn properties(self) -> &'static EngineProperties {
         match self {
             Self::Postgresql => &POSTGRESQL,
@@ -142,6 +147,13 @@ impl DatabaseEngine {
     /// Returns the properties of every engine.
     pub fn all_properties() -> impl Iterator<Item = &'static EngineProperties> {
         Self::ALL.into_iter().map(Self::properties)
+    }
+
+    /// Returns true if an engine keeps its system catalogs in a schema of this name.
+    #[must_use]
+    #[inline]
+    pub fn is_catalog_schema(schema: &str) -> bool {
+        Self::ALL.iter().any(|engine| engine.properties().catalog_schemas.contains(&schema))
     }
 
     /// Returns the name in commands, files and policies.

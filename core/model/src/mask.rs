@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::engine::DatabaseEngine;
 use crate::facts::{OpaqueReason, StatementFacts, StatementKind};
 use crate::ids::{ColumnRef, Tag};
 pub use crate::mask_kind::{
@@ -187,8 +188,7 @@ impl ColumnMasks {
     /// Returns true if any column outside the system schemas is masked.
     #[must_use]
     pub fn masks_non_system_column(&self) -> bool {
-        let of_server = |schema: &str| matches!(schema, "pg_catalog" | "information_schema");
-        self.by_relation.keys().any(|schema| !of_server(schema))
+        self.by_relation.keys().any(|schema| !DatabaseEngine::is_catalog_schema(schema))
     }
 
     /// Whether nothing is masked.

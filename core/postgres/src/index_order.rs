@@ -178,7 +178,7 @@ fn view_may_read_columns(
     let facts = analysis.facts();
     let mut reads = facts.reads.iter().filter(|read| read.oid == table.oid);
     // A function can read any column.
-    facts.may_run_user_code()
+    facts.may_run_user_code(writ_model::config::DatabaseEngine::Postgresql)
         || reads.any(|read| columns.iter().any(|column| read.columns.contains(&column.name)))
 }
 

@@ -107,7 +107,7 @@ fn is_traceable(facts: &StatementFacts) -> bool {
         |it: &K| matches!(it, K::Select | K::Insert | K::Update | K::Delete | K::Cursor);
     facts.statements == 1
         && facts.kinds.iter().all(is_traced)
-        && !facts.may_run_user_code()
+        && !facts.may_run_user_code(crate::ENGINE)
         && !facts.reads.iter().chain(&facts.writes).any(|it| it.through_view)
 }
 
@@ -117,7 +117,7 @@ fn may_store_values(facts: &StatementFacts) -> bool {
     let only_opens_cursor = facts.statements == 1
         && facts.cursors.iter().any(|it| matches!(it, CursorUse::Declare { hold: false, .. }))
         && !facts.has_side_effects()
-        && !facts.may_run_user_code();
+        && !facts.may_run_user_code(crate::ENGINE);
     (facts.rows.retention != ValueRetention::No && !only_opens_cursor)
         || facts.functions.iter().any(|it| it == "pg_catalog.set_config")
         || [K::CopyServerFile, K::CopyProgram].iter().any(|it| facts.kinds.contains(it))

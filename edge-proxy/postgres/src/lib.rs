@@ -26,3 +26,6 @@ pub use session::{
     BackendStatements, Session, StepContext, can_change_sql_meaning, client_message_bytes_max,
     closing, login_change, lost_access_reason, write_grace_period,
 };
+
+/// The engine whose sessions this crate runs.
+const ENGINE: writ_model::config::DatabaseEngine = writ_model::config::DatabaseEngine::Postgresql;

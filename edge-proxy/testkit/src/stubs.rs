@@ -103,7 +103,7 @@ macro_rules! approval_stubs {
             true
         }
         fn calls_user_functions(&self, decision: &PostgresDecision) -> bool {
-            decision.facts.may_run_user_code()
+            decision.facts.may_run_user_code(writ_model::config::DatabaseEngine::Postgresql)
         }
         fn bind_template(&self, _sql: &str, _template: &mut Template) {}
     };

@@ -505,9 +505,12 @@ impl StatementFacts {
     /// Returns true if the query may run user-defined functions, directly or through operators,
     /// casts or relations. The server resolves those functions, and the names in them, at run time.
     #[must_use]
-    pub fn may_run_user_code(&self) -> bool {
-        let of_server = |name: &String| name.starts_with("pg_catalog.");
-        !self.functions.iter().all(of_server) || !self.opaque.is_empty()
+    #[inline]
+    pub fn may_run_user_code(&self, engine: crate::engine::DatabaseEngine) -> bool {
+        let schema = engine.properties().built_in_schema;
+        let is_built_in =
+            |name: &String| name.strip_prefix(schema).is_some_and(|rest| rest.starts_with('.'));
+        !self.functions.iter().all(is_built_in) || !self.opaque.is_empty()
     }
 
     /// Returns true if the query only reads and calls no function, and so leaves the session

@@ -262,29 +262,15 @@ impl<'a> LineagePass<'a> {
         for window in &select.window_clause {
             self.trace_indirect_use(IndirectUse::Group, Some(window), &scope);
         }
-        self.trace_group_by(&select.group_clause, &scope, &columns);
-        self.trace_distinct(&select.distinct_clause, &scope, &columns);
+        self.trace_grouping(&select.group_clause, &scope, &columns);
+        self.trace_grouping(&select.distinct_clause, &scope, &columns);
         self.trace_order_by(select, &scope, &columns);
 
         Some(columns)
     }
 
-    /// Records the uses of the `items` of GROUP BY. `columns` are the query's output columns.
-    fn trace_group_by(
-        &mut self,
-        items: &'a [Node],
-        scope: &LineageScope<'a, '_>,
-        columns: &[TracedColumn],
-    ) {
-        let first_use = self.lineage.uses.len();
-        for item in items {
-            self.trace_sort_or_group_key(IndirectUse::Group, item, scope, columns);
-        }
-        masked::drop_uses_if_grouped_by_key(self, first_use, items, scope, columns);
-    }
-
-    /// Records the uses of the `items` of DISTINCT. `columns` are the query's output columns.
-    fn trace_distinct(
+    /// Records the uses of the `items` of GROUP BY or DISTINCT. `columns` are the query's output columns.
+    fn trace_grouping(
         &mut self,
         items: &'a [Node],
         scope: &LineageScope<'a, '_>,

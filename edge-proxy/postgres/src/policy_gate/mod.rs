@@ -533,7 +533,7 @@ impl Gate for PolicyGate {
             let earlier = self.evaluator.earlier_statements.get_or_insert_default();
             earlier.tags_when_forwarded = delegated.has_read.len();
             if let Some(used) = &earlier.used_columns {
-                used.record_statement(facts, || {
+                used.record_statement(crate::ENGINE, facts, || {
                     writ_postgres::column_assignments(&String::from_utf8_lossy(&decision.text))
                 });
             }

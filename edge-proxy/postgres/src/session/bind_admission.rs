@@ -50,7 +50,7 @@ impl<G: Gate> Session<G> {
     ) -> AdmissionOutcome<PreparePermit, Option<Box<AdmittedBind>>> {
         let facts = &decision.facts;
         let runs = !facts.functions.is_empty()
-            && facts.may_run_user_code()
+            && facts.may_run_user_code(crate::ENGINE)
             && !matches!(decision.policy.verdict, Verdict::Deny(_));
         if !runs && !routing::needs_approval_before_bind(&self.login, decision) {
             return match self.admit_for_prepare(decision, cx) {

@@ -144,7 +144,7 @@ fn may_depend_on_date_order(decision: &PostgresDecision, bind: Option<BindParame
     frame::for_each_bind_value(bind.unwrap_or_default().tail, |_, value| {
         values.push(String::from_utf8_lossy(value.unwrap_or_default()).into_owned())
     });
-    decision.facts.may_run_user_code()
+    decision.facts.may_run_user_code(crate::ENGINE)
         || writ_postgres::may_depend_on_date_order(
             &String::from_utf8_lossy(&decision.text),
             &values,
@@ -290,7 +290,7 @@ impl MeaningfulSettings {
             let changed = facts.settings.iter().filter(|name| can_change_sql_meaning(name));
             let change = match changed.map(|name| SettingChange::from_statement(name, &text)).max()
             {
-                Some(change) if !facts.may_run_user_code() => change,
+                Some(change) if !facts.may_run_user_code(crate::ENGINE) => change,
                 _ => SettingChange::Any,
             };
             self.largest_change = self.largest_change.max(change);

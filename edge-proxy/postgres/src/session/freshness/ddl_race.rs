@@ -178,7 +178,7 @@ impl DdlRaceDetector {
     /// Records that a forwarded statement runs code that can resolve names at any time.
     #[inline]
     pub(crate) fn note_run_time_name_resolution(&mut self, facts: &StatementFacts) {
-        self.resolves_late |= !facts.functions.is_empty() && facts.may_run_user_code();
+        self.resolves_late |= !facts.functions.is_empty() && facts.may_run_user_code(crate::ENGINE);
     }
 
     /// Records forwarded DDL. `ends` means that other sessions may see it as soon as it has run.

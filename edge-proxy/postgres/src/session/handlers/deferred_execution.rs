@@ -75,7 +75,7 @@ pub(crate) fn portal_resolves_names_at_run_time(
 ) -> bool {
     let Some(portal) = prepared.portals.get(portal) else { return false };
     let facts = &portal.decision.facts;
-    facts.may_run_user_code()
+    facts.may_run_user_code(crate::ENGINE)
         || is_utility(facts)
         || !facts.cursors.is_empty()
         || !facts.executes.is_empty()
@@ -126,7 +126,7 @@ pub(crate) fn refuse_redefinition_under_cursor(
 fn runs_user_code_through_cursor(screening: &mut ScreeningState, facts: &StatementFacts) -> bool {
     let of_text = facts.cursors.iter().any(|c| !matches!(c, CursorUse::Close(_)));
     let ends = facts.session.contains(&SessionEffect::TransactionEnd);
-    (of_text && facts.may_run_user_code())
+    (of_text && facts.may_run_user_code(crate::ENGINE))
         || screening.retained_data().is_some_and(|taken| {
             taken.fetch_runs_user_code(facts) || (ends && taken.runs_code_at_commit())
         })
@@ -175,7 +175,7 @@ fn revalidate_under_bound_names(
 
     // The bodies of user-defined functions resolve their names only when they run. Those functions,
     // including the ones in a cursor that it reads, must be allowed under the current names.
-    if original.facts.may_run_user_code() && !gate.may_run_user_code(&original.facts) {
+    if original.facts.may_run_user_code(crate::ENGINE) && !gate.may_run_user_code(&original.facts) {
         return None;
     }
     if let Some(refused) = screening.refuse_outdated_cursor(original, gate, replies, cx) {

@@ -43,7 +43,7 @@ struct OpenCursor {
 impl OpenCursor {
     /// Returns true if the cursor can still run user-defined functions.
     fn can_run_user_code(&self) -> bool {
-        !self.is_materialized && self.decision.facts.may_run_user_code()
+        !self.is_materialized && self.decision.facts.may_run_user_code(crate::ENGINE)
     }
 
     /// Decides again whether the statement `runner` may run this cursor.
