@@ -27,3 +27,18 @@ pub static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descri
 
 /// The key of the metadata with which the refusal of an unknown tag names the tag that was probably meant.
 pub const SUGGESTED_TAG_METADATA_KEY: &str = "writ-suggested-tag-bin";
+
+/// The most unreachable databases that an edge reports.
+pub const UNREACHABLE_DATABASES_MAX: usize = 100;
+
+impl v1::EdgeStatus {
+    /// Returns whether the edge has read a database's catalog, or `None` if it has more unreachable
+    /// databases than it reports.
+    #[must_use]
+    pub fn has_reached(&self, database: &str) -> Option<bool> {
+        if self.unreachable_databases.iter().any(|listed| listed == database) {
+            return Some(false);
+        }
+        (self.unreachable_databases.len() < UNREACHABLE_DATABASES_MAX).then_some(true)
+    }
+}

@@ -182,6 +182,8 @@ enum DatabaseReachability {
     Not(Vec<String>),
     /// This edge has failed with this error.
     Failed(String, String),
+    /// This edge has too many unreachable databases to say.
+    Unknown(String),
     /// The database's address is a connection pooler.
     Pooler,
     /// No edge of the environment is connected.
@@ -193,7 +195,7 @@ impl DatabaseReachability {
     fn edge_that_connected(&self) -> Option<&str> {
         match self {
             Self::By(edge) => Some(edge),
-            Self::Not(_) | Self::Failed(..) | Self::Pooler | Self::NoEdge => None,
+            Self::Not(_) | Self::Failed(..) | Self::Unknown(_) | Self::Pooler | Self::NoEdge => None,
         }
     }
 
@@ -202,7 +204,7 @@ impl DatabaseReachability {
     fn command_outcome(&self) -> CommandOutcome {
         match self {
             Self::By(_) | Self::NoEdge => CommandOutcome::Done,
-            Self::Not(_) | Self::Failed(..) | Self::Pooler => CommandOutcome::No,
+            Self::Not(_) | Self::Failed(..) | Self::Unknown(_) | Self::Pooler => CommandOutcome::No,
         }
     }
 
@@ -214,6 +216,10 @@ impl DatabaseReachability {
                 edges.join(", ")
             ),
             Self::Failed(edge, cause) => format!("it was NOT reached by {edge}: {cause}"),
+            Self::Unknown(edge) => format!(
+                "it is unknown whether it was reached, because {edge} reports only its first {} unreachable databases",
+                writ_proto::UNREACHABLE_DATABASES_MAX
+            ),
             Self::Pooler => BEHIND_POOLER_REASON.to_owned(),
             Self::NoEdge => format!(
                 "the connection was not tested: no edge of {environment} is connected (`writ edges list`)"
@@ -243,10 +249,9 @@ impl DatabaseReachability {
             edges.iter().filter(|edge| edge.served_epoch >= epoch).collect();
         let lists_database = |names: &[String]| names.iter().any(|listed| listed == name);
 
-        // An edge lists only the databases that it has not reached, so absence from that list means
-        // success. One successful edge is enough.
+        // One successful edge is enough.
         for edge in &current_edges {
-            if !lists_database(&edge.unreachable_databases) {
+            if edge.has_reached(name) == Some(true) {
                 return Self::By(edge.id.clone());
             }
         }
@@ -258,6 +263,9 @@ impl DatabaseReachability {
         for edge in current_edges {
             if let Some(error) = edge.database_errors.get(name) {
                 return Self::Failed(edge.id.clone(), error.clone());
+            }
+            if edge.has_reached(name).is_none() {
+                return Self::Unknown(edge.id.clone());
             }
         }
 
@@ -657,6 +665,10 @@ mod tests {
             of(&[cannot, edge("e-3", "prod", 8, &["other"])]),
             DatabaseReachability::By("e-3".into())
         );
+
+        let full_list = ["other"; writ_proto::UNREACHABLE_DATABASES_MAX];
+        let overloaded = edge("e-4", "prod", 8, &full_list);
+        assert_eq!(of(&[overloaded]), DatabaseReachability::Unknown("e-4".into()));
     }
 
     #[test]

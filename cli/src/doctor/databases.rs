@@ -126,9 +126,16 @@ fn check_edges_reach_database<'a>(
     }
 
     let (failing_edges, working_edges): (Vec<_>, Vec<_>) =
-        edges.into_iter().partition(|edge| edge.unreachable_databases.contains(&database.name));
+        edges.into_iter().partition(|edge| edge.has_reached(&database.name) != Some(true));
 
     for edge in failing_edges {
+        if edge.has_reached(&database.name).is_none() {
+            let message =
+                format!("{} has too many unreachable databases to report on {name}", edge.id);
+            report.warn(REACHABILITY_CHECK, message, "Fix the others, and run this again.");
+            continue;
+        }
+
         let mut message = format!("{} has not reached {name}", edge.id);
         if let Some(error) = edge.database_errors.get(&database.name) {
             message += &format!(": {error}");

@@ -22,8 +22,6 @@ use writ_proto::{session_credentials, v1};
 use crate::convert::node_kind_to_proto;
 use crate::leader::refusal_log::truncate_reason;
 
-/// Maximum number of unreachable databases stored per node.
-const UNREACHABLE_DATABASES_MAX: usize = 100;
 /// The most listeners of one edge that are kept: its main port and 256 others.
 const LISTENERS_MAX: usize = 257;
 
@@ -452,7 +450,7 @@ impl NodeReporter<'_> {
         heartbeat.credential_digests =
             session_credentials::sort_dedup_truncate(heartbeat.credential_digests);
         for names in [&mut heartbeat.unreachable_databases, &mut heartbeat.behind_pooler] {
-            names.truncate(UNREACHABLE_DATABASES_MAX);
+            names.truncate(writ_proto::UNREACHABLE_DATABASES_MAX);
             names.iter_mut().for_each(|name| *name = truncate_reason(name));
         }
         heartbeat.listeners.truncate(LISTENERS_MAX);

@@ -44,8 +44,6 @@ use crate::upstream::CredentialSources;
 
 /// Time that an edge with a new, empty spool waits for the lake to report its last sequence number.
 const LAKE_FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of unreachable databases that one heartbeat reports.
-const REPORTED_UNREACHABLE_MAX: usize = 100;
 /// Size of a spool segment file, in bytes. The largest record must fit in one segment.
 const SEGMENT_BYTES: u64 = 32 * 1024 * 1024;
 
@@ -228,7 +226,7 @@ impl EdgeComponents {
 
         Arc::new(move || {
             let (epoch, mut unreachable_databases) = unready_databases(&databases);
-            unreachable_databases.truncate(REPORTED_UNREACHABLE_MAX);
+            unreachable_databases.truncate(writ_proto::UNREACHABLE_DATABASES_MAX);
             let stats = spool.stats();
             let now = clock();
 
