@@ -281,7 +281,8 @@ def test_permitted_maintenance_runs_on_the_main_login_outside_a_transaction(dev)
     dev.direct("CREATE MATERIALIZED VIEW tally AS SELECT count(*) AS n FROM orders")
     until("the grants", lambda: can_read(dev, "tally", "n"))
     refresh = "REFRESH MATERIALIZED VIEW tally"
-    assert "outside a transaction" in error(dev, "BEGIN", refresh)
+    for statement in (refresh, "ANALYZE products"):
+        assert "outside a transaction" in error(dev, "BEGIN", statement)
     assert "must be owner" in error(dev, f"{refresh}; {WHO}")
     done = dev.psql("DEVELOPER", refresh, "REINDEX TABLE products", "VACUUM ANALYZE products", "TABLE tally", WHO, check=False)
     assert done.stdout.endswith("2000\nshop_writer\n") and done.stderr == "", done

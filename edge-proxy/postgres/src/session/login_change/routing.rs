@@ -33,6 +33,8 @@ const NOT_APPROVED_MESSAGE: &str = "this transaction runs on the main login beca
 const MEANING_DIFFERS_MESSAGE: &str =
     "the statement means different things under the writer role and on the main login";
 const IN_TRANSACTION_MESSAGE: &str = "the statement needs an approval and the main login, and a session cannot change its login inside a transaction";
+const MAINTENANCE_IN_TRANSACTION_MESSAGE: &str =
+    "maintenance needs the main login, and a session cannot change its login inside a transaction";
 
 /// The point in the protocol at which a statement is routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -179,9 +181,15 @@ fn route_from_writer_role(
                 return Route::Refuse(RouteRefusal::new(reason, "run it in a new session"));
             }
 
-            // An open transaction and temporary tables exist only on the current connection.
-            if can_change_login(replies, login) && !may_reference_temp_relation(gate, decision) {
+            // Temporary tables and an open transaction exist only on the current connection.
+            if may_reference_temp_relation(gate, decision) {
+                Route::Stay
+            } else if can_change_login(replies, login) {
                 Route::Move
+            } else if is_maintenance(facts) {
+                // Under the writer role, ANALYZE would report success and skip every table (E10).
+                let next_step = "send it outside a transaction";
+                Route::Refuse(RouteRefusal::new(MAINTENANCE_IN_TRANSACTION_MESSAGE, next_step))
             } else {
                 Route::Stay
             }
