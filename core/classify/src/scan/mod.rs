@@ -8,6 +8,7 @@ mod mail;
 mod network;
 mod number;
 mod secret;
+mod versions;
 
 use std::ops::Range;
 

@@ -1,6 +1,8 @@
 //! Finds phone, card, account and identity numbers in text, starting at their first digit.
 
-use super::{DetectorMatch, ScanStep, byte_before, has_keyword_before, is_word_byte, secret};
+use super::{
+    DetectorMatch, ScanStep, byte_before, has_keyword_before, is_word_byte, secret, versions,
+};
 use crate::detectors::{checksums, national_ids};
 use crate::tags::DataCategory;
 
@@ -351,7 +353,10 @@ fn match_ipv4(text: &[u8], at: usize) -> DetectorMatch {
         largest = largest.max(octet);
         end += length;
     }
-    (largest > 99 && is_standalone_token(text, at, end)).then_some((DataCategory::Ip, at..end))
+
+    let is_address =
+        largest > 99 && is_standalone_token(text, at, end) && !versions::is_version(text, at..end);
+    is_address.then_some((DataCategory::Ip, at..end))
 }
 
 /// Matches a Spanish DNI: eight digits and a check letter.

@@ -227,3 +227,43 @@ fn look_alike_cells_are_not_masked() {
     // Of 28,000 cells no more than one in ten thousand.
     assert!(finds <= 2, "{finds}");
 }
+
+#[test]
+fn version_numbers_are_not_ip_addresses() {
+    for text in [
+        "Mozilla/5.0 (X11; Linux) Chrome/124.0.0.0 Safari/537.36 Edg/124.0.0.0",
+        "HeadlessChrome/120.0.99.109 YaBrowser/24.1.0.201",
+        "Chrome 124.0.0.0",
+        "version 1.2.3.4, v1.2.3.4",
+        "version 1.2.3.104, v1.2.3.104, V1.2.3.104, ver. 1.2.3.104",
+        "Acme.Core, Version=4.0.110.2, Culture=neutral",
+        r#"{"appVersion": "7.4.0.112", "firmware": "3.0.0.182"}"#,
+        "os_version=10.0.200.1",
+    ] {
+        assert_eq!(scan_matches(text), [""; 0], "{text}");
+    }
+}
+
+#[test]
+fn ip_addresses_are_found_where_they_resemble_versions() {
+    for form in [
+        "http://IP/health",
+        "https://example.org/hosts/IP",
+        "allow IP/24",
+        "IP - - \"GET / HTTP/1.1\" 200 \"Chrome/124.0.0.0\"",
+        "Chrome/124.0.0.0 IP",
+        "Chrome IP",
+        "TCP_MISS/200 DIRECT/IP",
+        "version 2 from IP",
+        "conversion IP",
+        "server IP",
+        "SERVER=IP",
+        "ping -v IP",
+        "DHCP release IP",
+        "build IP:8080",
+    ] {
+        let text = form.replace("IP", "203.0.113.77");
+        assert_eq!(scan_matches(&text), ["pii.ip: 203.0.113.77"], "{text}");
+    }
+    assert_eq!(scan_matches("route 124.0.0.0/8"), ["pii.ip: 124.0.0.0"]);
+}
