@@ -338,7 +338,13 @@ fn assess_text(name: &str, hint: Option<DataCategory>, values: &[&str]) -> Colum
         };
     }
 
-    detect_by_value(hint, values)
+    let by_value = match detect_by_value(hint, values) {
+        Some(ColumnAssessment::Is(DataCategory::Ip, ..)) if name_hints::suggests_version(name) => {
+            return ColumnAssessment::Harmless(70, "version numbers");
+        }
+        other => other,
+    };
+    by_value
         .or_else(|| detect_by_column_name(hint, values))
         .or_else(|| detect_embedded_sensitive_data(values))
         .or_else(|| encoded::assess_encoded(values))
@@ -367,7 +373,7 @@ fn detect_by_column_name(hint: Option<DataCategory>, values: &[&str]) -> Option<
 
 /// Returns true if `value` could belong to the category `kind`. The tests are loose, because they
 /// only confirm what the column name suggests.
-fn is_plausible_value(kind: DataCategory, value: &str) -> bool {
+pub(crate) fn is_plausible_value(kind: DataCategory, value: &str) -> bool {
     let has_number = || value.chars().any(char::is_numeric);
 
     match kind {

@@ -10,7 +10,10 @@ use crate::column::{
 use crate::detectors::{dates, person_names};
 use crate::table_context::TableContext;
 use crate::tags::DataCategory;
-use crate::{ColumnFinding, ColumnSample, name_hints, search_vectors, table_context};
+use crate::{
+    ColumnFinding, ColumnSample, health, name_hints, organizations, search_vectors, subjects,
+    table_context,
+};
 
 /// The minimum number of values for a sample to be representative.
 const REPRESENTATIVE_VALUES_MIN: usize = 100;
@@ -23,7 +26,10 @@ const SMALL_SAMPLE_CONFIDENCE_MAX: u8 = 60;
 #[must_use]
 pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
     // Assess each column on its own. Together, the assessments show what the table is about.
-    let assessments: Vec<ColumnAssessment> = samples.iter().map(assess_column).collect();
+    let assessments: Vec<ColumnAssessment> = samples
+        .iter()
+        .map(|sample| organizations::reassess_organization_names(sample, assess_column(sample)))
+        .collect();
     let table = summarize_table(samples, &assessments);
 
     // A column that has no category of its own may get one from the rest of the table.
@@ -65,6 +71,8 @@ fn summarize_table(samples: &[ColumnSample], assessments: &[ColumnAssessment]) -
 
     TableContext {
         is_personal,
+        subject: subjects::find_row_subject(samples, is_personal),
+        clinical_scope: health::find_clinical_scope(samples),
         has_personal_keys: samples.iter().any(table_context::has_personal_field_name_values),
         kinds: categories.collect(),
     }
@@ -86,6 +94,11 @@ fn assessment_to_finding(
         }
         ColumnAssessment::Is(kind, confidence, reason) => {
             build_finding(&sample.column, Some(kind), confidence, reason)
+        }
+
+        // `legal_name` suggests a person, but not in a table of companies.
+        ColumnAssessment::Harmless(confidence, reason @ organizations::HARMLESS_REASON) => {
+            finding_for_harmless(sample, confidence, reason, is_personal_table)
         }
 
         // The values revealed nothing, but the names of the column and its table still can.
@@ -199,27 +212,11 @@ fn has_few_distinct_locations(sample: &ColumnSample) -> bool {
     values.len() >= REPRESENTATIVE_VALUES_MIN && distinct * SHARED_ROWS_MIN <= values.len()
 }
 
-/// Translations of `name`. They can also refer to things.
-const NAME_TRANSLATIONS: [&str; 12] = [
-    "nom",
-    "nombre",
-    "nome",
-    "naam",
-    "navn",
-    "namn",
-    "nimi",
-    "ad",
-    "isim",
-    "nama",
-    "ten",
-    "название",
-];
-
 /// Returns true if this is the `name` column of a table of people, unless a large sample
 /// contradicts it.
 fn is_person_name_column(sample: &ColumnSample) -> bool {
     let words = name_hints::split_words(&sample.column.column);
-    let plain = matches!(words.as_slice(), [only] if matches!(only.as_str(), "name" | "first" | "last") || NAME_TRANSLATIONS.contains(&only.as_str()));
+    let plain = matches!(words.as_slice(), [only] if matches!(only.as_str(), "first" | "last") || name_hints::is_word_for_name(only));
     let values = non_empty_values(sample);
     plain
         && matches!(sample.type_category, 'S' | 'U')

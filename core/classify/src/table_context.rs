@@ -7,8 +7,9 @@ use crate::column::{base_type_name, has_low_cardinality, non_empty_values, perce
 use crate::detectors::dates;
 use crate::employment::{self, EmployeeLink};
 use crate::name_hints::{has_listed_word, is_last_word_listed};
+use crate::subjects::RowSubject;
 use crate::tags::DataCategory;
-use crate::{ColumnSample, name_hints};
+use crate::{ColumnSample, finances, health, name_hints};
 
 const GENDER_COLUMNS: &str = "gender sex geschlecht sexe sexo sesso geslacht pronouns";
 const GENDER_VALUES: &str = "male female man woman non-binary nonbinary diverse männlich weiblich";
@@ -26,7 +27,7 @@ const ONE_TIME_CODE_WORDS: &str = "code codes nonce pin user device short hashed
 const HEALTH_COLUMNS: &str =
     "disease diseases illness illnesses disability disabilities comorbidities ailment";
 /// Conditions and treatments. Words with a common other meaning, such as "stroke" or "aids", are left out.
-const HEALTH_CONDITIONS: &str = "abortion addiction alcoholism alzheimer anorexia anxiety arthritis asthma autism bipolar bronchitis \
+pub(crate) const HEALTH_CONDITIONS: &str = "abortion addiction alcoholism alzheimer anorexia anxiety arthritis asthma autism bipolar bronchitis \
     burnout cancer chemotherapy covid dementia depression diabetes dialysis epilepsy flu hepatitis hiv hypertension infertility \
     influenza ivf leukemia leukaemia migraine miscarriage obesity oncology parkinson pneumonia pregnancy pregnant psychiatric \
     psychotherapy ptsd radiotherapy rehab schizophrenia sclerosis surgery tuberculosis tumor tumour";
@@ -47,6 +48,8 @@ const RANDOM_TOKEN_BYTES_MIN: usize = 12;
 pub(crate) struct TableContext {
     /// True if any column holds personal data.
     pub(crate) is_personal: bool,
+    pub(crate) subject: RowSubject,
+    pub(crate) clinical_scope: health::ClinicalScope,
     /// True if a column holds the names of personal fields.
     pub(crate) has_personal_keys: bool,
     pub(crate) kinds: BTreeSet<DataCategory>,
@@ -80,6 +83,9 @@ pub(crate) fn category_from_context(
     if employment.is_some() {
         return employment;
     }
+    if finances::is_personal_finance_column(sample, table.subject) {
+        return Some((DataCategory::Financial, "a person's income, credit or debt"));
+    }
 
     if is_named_for_people && is_nickname_column(sample, &name) {
         return Some((DataCategory::Name, "a user name in a table of people"));
@@ -102,6 +108,9 @@ pub(crate) fn category_from_context(
     }
     if is_health_condition(sample, &name, &values) {
         return Some((DataCategory::Diagnosis, "the name or the values are health conditions"));
+    }
+    if let Some(reason) = health::find_health_data(sample, table) {
+        return Some((DataCategory::HealthRecord, reason));
     }
     if table.is_personal && could_be_national_id(sample, &name, &values) {
         let reason = "unrecognized fixed-length codes, and the table has personal data";

@@ -25,6 +25,8 @@ pub enum DataCategory {
     Salary,
     /// Assessments of employees, disciplinary records and reasons for leaving.
     Employment,
+    /// The income, creditworthiness, debts and wealth of people.
+    Financial,
     /// Vehicle license plates.
     Vehicle,
     /// Special categories of personal data: religion, ethnicity and sexual orientation.
@@ -73,6 +75,7 @@ impl DataCategory {
             Self::Location => "pii.location",
             Self::Salary => "pii.salary",
             Self::Employment => "pii.employment",
+            Self::Financial => "pii.financial",
             Self::Vehicle => "pii.vehicle",
             Self::Special => "pii.special",
             Self::Gender => "pii.gender",

@@ -161,7 +161,7 @@ impl DelegationId {
 }
 
 /// The tags that automatic classification can assign.
-pub const DETECTED_TAGS: [&str; 25] = [
+pub const DETECTED_TAGS: [&str; 26] = [
     "pii.email",
     "pii.phone",
     "pii.name",
@@ -173,6 +173,7 @@ pub const DETECTED_TAGS: [&str; 25] = [
     "pii.location",
     "pii.salary",
     "pii.employment",
+    "pii.financial",
     "pii.vehicle",
     "pii.gender",
     "pii.nationality",

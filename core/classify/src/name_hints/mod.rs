@@ -41,6 +41,17 @@ pub(crate) fn is_last_word_listed(words: &[String], list: &str) -> bool {
     has_listed_word(words.last().map(std::slice::from_ref).unwrap_or_default(), list)
 }
 
+/// Returns true if consecutive `words` form a phrase of `list`. White space separates the phrases,
+/// and `_` the words of a phrase.
+pub(crate) fn has_listed_phrase(words: &[String], list: &str) -> bool {
+    list.split_whitespace().any(|phrase| {
+        (0..words.len()).any(|start| {
+            let mut rest = words.iter().skip(start);
+            phrase.split('_').all(|part| rest.next().is_some_and(|word| word == part))
+        })
+    })
+}
+
 /// Returns true for characters of Indic scripts and Thai, including combining marks that are not
 /// alphabetic.
 fn is_indic_or_thai(c: char) -> bool {
@@ -461,6 +472,19 @@ pub(crate) fn suggests_harmless(name: &str) -> bool {
 /// Returns true if the name suggests free text.
 pub(crate) fn suggests_free_text(name: &str) -> bool {
     split_words(name).last().is_some_and(|w| FREE_TEXT_SUFFIXES.contains(&w.as_str()))
+}
+
+/// The word `name` and its translations. They can refer to people or to things.
+const NAME_WORDS: &str = "name nom nombre nome naam navn namn nimi ad isim nama ten название";
+
+/// Returns true if `word` means "name".
+pub(crate) fn is_word_for_name(word: &str) -> bool {
+    NAME_WORDS.split_whitespace().any(|listed| listed == word)
+}
+
+/// Returns true if the name suggests version numbers, which can look like IP addresses.
+pub(crate) fn suggests_version(name: &str) -> bool {
+    is_last_word_listed(&split_words(name), "version ver revision firmware build")
 }
 
 /// Words for places, companies and things, which have names but are not people.

@@ -127,3 +127,41 @@ fn a_search_vector_is_untagged_only_if_its_words_come_from_harmless_columns() {
     assert_eq!(vector("'academi':2 'fli':4 'shark':5"), "-");
     assert_eq!(vector("'academi':2 'shark':5 'kowalski':6"), "unclassified");
 }
+
+#[test]
+fn the_value_under_a_key_decides_whether_a_document_is_personal() {
+    for (document, expected) in [
+        (r#"{"path": "/home", "ip": "198.51.100.7"}"#, "pii.free_text"),
+        (r#"{"request": "{\"clientIp\": \"2001:db8::7\"}"}"#, "pii.free_text"),
+        (r#""ip"=>"10.0.0.7""#, "pii.free_text"),
+        ("---\nlast_ip: 10.0.0.7\n", "pii.free_text"),
+        (r#"{"lat": 52.52001, "lng": 13.40495}"#, "pii.free_text"),
+        (r#"{"mac": "00:00:5e:00:53:af"}"#, "pii.free_text"),
+        (r#"{"annual_income": 52000}"#, "pii.free_text"),
+        (r#"{"ip": "patent", "mac": "yes", "lat": 12}"#, "-"),
+        (r#"{"browser": "Chrome/124.0.0.0"}"#, "-"),
+        // A Boolean is a setting, unless it is itself a fact about health or finances.
+        (r#"{"notifications":{"email":true}}"#, "-"),
+        (r#"{"email": {"digest": true, "news": false}, "phone": false}"#, "-"),
+        (r#""email"=>"true""#, "-"),
+        ("---\nemail: false\n", "-"),
+        ("<show><address>true</address></show>", "-"),
+        (r#"{"email": true, "last_name": "x"}"#, "pii.free_text"),
+        (r#"{"address": {"verified": true, "line": "x"}}"#, "pii.free_text"),
+        (r#"{"street": "True North"}"#, "pii.free_text"),
+        (r#"{"last_name": null}"#, "pii.free_text"),
+        (r#"{"allergies": true}"#, "pii.free_text"),
+        (r#"{"bankrupt": true}"#, "pii.free_text"),
+    ] {
+        let columns = [column("events", "properties", "jsonb", one_of(&[document]))];
+        assert_eq!(last_column_tag(&columns), expected, "{document}");
+    }
+}
+
+#[test]
+fn a_document_keeps_the_tag_of_its_ip_address_but_not_of_its_settings() {
+    let values = one_of(&[r#"{"email": true, "ip": "198.51.100.7"}"#]);
+    let finding = classify_table(&[column("events", "properties", "jsonb", values)]).remove(0);
+    let other_tags: Vec<_> = finding.other_tags.iter().map(|tag| tag.as_str()).collect();
+    assert_eq!(other_tags, ["pii.ip"]);
+}

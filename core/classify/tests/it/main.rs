@@ -7,4 +7,5 @@ mod keys;
 mod look_alikes;
 mod scan;
 mod sensitive;
+mod subjects;
 mod tables;

@@ -267,3 +267,10 @@ fn ip_addresses_are_found_where_they_resemble_versions() {
     }
     assert_eq!(scan_matches("route 124.0.0.0/8"), ["pii.ip: 124.0.0.0"]);
 }
+
+#[test]
+fn a_column_of_versions_is_not_a_column_of_ip_addresses() {
+    let values = || rows(|n| format!("12{}.0.{}.{}", n.below(9), n.below(9), n.below(200)));
+    assert_eq!(tag_of(&text("browser_version", values())), None);
+    assert_eq!(tag_of(&text("origin", values())).as_deref(), Some("pii.ip"), "control");
+}
