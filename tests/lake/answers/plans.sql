@@ -242,3 +242,7 @@ SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_ser
 -- Counts are of rows, not of what a condition lets the engine expect.
 SELECT count(DISTINCT x), count(DISTINCT y) FROM @a WHERE x = 2 AND y = 10
 SELECT count(DISTINCT p), count(DISTINCT q) FROM (SELECT min(x) AS p, max(x) AS q FROM @a WHERE x > y) t WHERE p = 1 AND q = 1
+-- A sort above a subquery leaves it the rows that its OFFSET skips.
+SELECT * FROM (SELECT 1::int8, q FROM (VALUES (3), (1), (0), (NULL), (3)) v (q) ORDER BY 1 DESC, 2 LIMIT 3 OFFSET 1) t ORDER BY 1 DESC NULLS LAST, 2
+SELECT * FROM (SELECT x, y FROM @a ORDER BY x, y LIMIT 2 OFFSET 1) t ORDER BY x, y
+SELECT x, row_number() OVER (ORDER BY x, y) FROM (SELECT x, y FROM @a ORDER BY x, y LIMIT 2 OFFSET 1) t ORDER BY 2

@@ -21,6 +21,7 @@ use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::{
     HashJoinExec, NestedLoopJoinExec, PartitionMode, SortMergeJoinExec,
 };
+use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
@@ -56,6 +57,7 @@ pub fn physical_optimizer_rules() -> Vec<PhysicalRuleRef> {
         Arc::new(RewriteRule("pad", hide_null_padded_properties)),
         Arc::new(RewriteRule("hide_labels", hide_union_constants)),
         Arc::new(RewriteRule("hide_running_orders", hide_window_orderings)),
+        Arc::new(RewriteRule("hide_offsets", hide_offsets_below_sorts)),
     ];
     // This rule computes results from unreliable statistics, such as that exactly one value remains
     // after `x = 1`.
@@ -178,6 +180,29 @@ fn hide_window_orderings(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPl
         ))
     };
     plan.map_children(|input| hidden(input, is_ordered))?.transform_data(|plan| hidden(plan, runs))
+}
+
+/// Keeps a later sort out of a subquery that has both LIMIT and OFFSET. DataFusion would give the
+/// subquery's own sort the LIMIT as its row count, without the rows that the OFFSET skips.
+fn hide_offsets_below_sorts(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
+    let sorts_input =
+        plan.is::<SortExec>() || plan.required_input_ordering().iter().any(Option::is_some);
+    if !sorts_input {
+        return Ok(Transformed::no(plan));
+    }
+
+    plan.map_children(|input| {
+        input.transform_down(|node| {
+            if node.downcast_ref().is_some_and(|limit: &GlobalLimitExec| limit.skip() > 0) {
+                return Ok(Transformed::new(
+                    PropertyBarrier.wrap_plan(node),
+                    true,
+                    TreeNodeRecursion::Jump,
+                ));
+            }
+            Ok(Transformed::no(node))
+        })
+    })
 }
 
 fn dedup_semi_join_input(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
