@@ -110,7 +110,7 @@ password_of() { # URL
 pooled() { # NAME DBNAME
   printf '%s' "$password" >"$dir/secrets/loadtest.password"
   WRIT_TOKEN=$WRIT_TOKEN_ADMIN "$writ" databases add "$1" --environment prod --owner dba --host "$host" --port "$port" \
-    --dbname "$2" --username "$user" --password-file "$dir/secrets/loadtest.password" --tls disable --pooling transaction --connections-max 20 >&2
+    --dbname "$2" --username "$user" --password-file "$dir/secrets/loadtest.password" --tls disable --no-roles --pooling transaction --connections-max 20 >&2
 }
 
 # Creates pgbench's tables, and `loadtest_people`, whose `email` is masked.

@@ -29,6 +29,7 @@ mod login_key;
 mod output;
 mod pg_client;
 mod planes;
+mod role_client;
 mod settings;
 mod setup;
 mod token_exchange;

@@ -18,6 +18,7 @@ pub mod mask_key;
 pub mod mcp;
 pub mod open_sessions;
 pub mod refusal;
+mod role_requests;
 mod scripts;
 pub mod spool;
 mod start_error;

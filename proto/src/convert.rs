@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use writ_model::config::{
     ClassificationSource, ColumnClassification, ConnectionPooling, CredentialRef, Database,
-    DatabaseEngine, Environment, LimitedLogin, PolicyFile, StaleConfigAction, TokenKey,
-    UpstreamTls,
+    DatabaseEngine, Environment, PolicyFile, StaleConfigAction, TokenKey, UpstreamTls,
 };
 use writ_model::credential::{ClientCertificate, CloudCredential, VaultRef};
 use writ_model::ids::IdError;
 use writ_model::label::LabelMode;
+use writ_model::limited_role::RoleSettings;
 use writ_model::login::LoginOptions;
 use writ_model::role::RoleRule;
 use writ_model::server::SessionAttrs;
@@ -180,17 +180,21 @@ impl From<&CredentialRef> for v1::CredentialRef {
     }
 }
 
-impl From<&LimitedLogin> for v1::LimitedLogin {
-    fn from(login: &LimitedLogin) -> Self {
-        Self { username: login.username.clone(), credential: Some((&login.credential).into()) }
+/// Returns the settings of a database's limited roles. They are on unless the entry declines them or maps its own roles.
+fn role_settings_from_wire(wire: &v1::Database) -> Result<Option<Box<RoleSettings>>, ConvertError> {
+    let has_options = !wire.role_prefix.is_empty() || wire.role_secret.is_some();
+    if wire.no_roles || (!wire.roles.is_empty() && !has_options) {
+        return Ok(None);
     }
-}
 
-fn limited_login_from_wire(wire: v1::LimitedLogin) -> Result<Box<LimitedLogin>, ConvertError> {
-    Ok(Box::new(LimitedLogin {
-        username: wire.username,
-        credential: credential_from_wire(wire.credential)?,
-    }))
+    let mut settings = RoleSettings::for_database(&wire.name, parse_engine(&wire.engine)?);
+    if !wire.role_prefix.is_empty() {
+        settings.prefix.clone_from(&wire.role_prefix);
+    }
+    if wire.role_secret.is_some() {
+        settings.secret = Some(credential_from_wire(wire.role_secret.clone())?);
+    }
+    Ok(Some(Box::new(settings)))
 }
 
 impl TryFrom<v1::Database> for Database {
@@ -198,6 +202,7 @@ impl TryFrom<v1::Database> for Database {
     /// Converts a database's configuration from its wire format. Fails on a value that is unknown
     /// or out of range.
     fn try_from(wire: v1::Database) -> Result<Self, ConvertError> {
+        let limited_roles = role_settings_from_wire(&wire)?;
         let v1::Database {
             name,
             environment,
@@ -214,8 +219,9 @@ impl TryFrom<v1::Database> for Database {
             label: label_word,
             client_certificate,
             roles,
-            restricted,
-            writer,
+            no_roles: _,
+            role_prefix: _,
+            role_secret: _,
             engine,
         } = wire;
 
@@ -267,8 +273,7 @@ impl TryFrom<v1::Database> for Database {
             // These rules assign database roles to principals. Skipping an unparsable one would
             // leave its principal with the login's own role, so it is an error (E2).
             roles: roles.iter().map(|rule| parse_role_rule(rule)).collect::<Result<_, _>>()?,
-            restricted: restricted.map(limited_login_from_wire).transpose()?,
-            writer: writer.map(limited_login_from_wire).transpose()?,
+            limited_roles,
             engine: parse_engine(&engine)?,
         })
     }
@@ -292,8 +297,7 @@ impl From<&Database> for v1::Database {
             label,
             client_certificate,
             roles,
-            restricted,
-            writer,
+            limited_roles,
             engine,
         } = model;
 
@@ -328,8 +332,9 @@ impl From<&Database> for v1::Database {
                 v1::ClientCertificate { certificate_file, key_file }
             }),
             roles: roles.iter().map(ToString::to_string).collect(),
-            restricted: restricted.as_deref().map(Into::into),
-            writer: writer.as_deref().map(Into::into),
+            no_roles: limited_roles.is_none(),
+            role_prefix: limited_roles.as_ref().map(|it| it.prefix.clone()).unwrap_or_default(),
+            role_secret: limited_roles.as_ref().and_then(|it| it.secret.as_ref()).map(Into::into),
             engine: engine.as_str().to_owned(),
         }
     }

@@ -127,7 +127,7 @@ class Edge:
         with open(empty, "w", encoding="utf-8"):
             pass
         self.run("databases", "add", NAMES[1], "--environment", "prod", "--owner", "dba", "--host", "127.0.0.1", "--port",
-                 str(servers[1].port), "--dbname", "corpus", "--username", "writer", "--password-file", empty, "--tls", "disable")
+                 str(servers[1].port), "--dbname", "corpus", "--username", "writer", "--password-file", empty, "--tls", "disable", "--no-roles")
 
         # The cases undo what they change, all in one hour.
         policy = os.path.join(directory, "policy")

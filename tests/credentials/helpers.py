@@ -42,7 +42,8 @@ class DatabaseEntry:
 
     def __init__(self, dev, **options):
         self.dev, self.name, path = dev, f"db{secrets.token_hex(4)}", dev.work / "writ.yaml"
-        entry = {"owner": "dba", "host": "127.0.0.1", "port": database_port(dev), "dbname": "shop", "username": "shop_app", "tls": "disable"}
+        entry = {"owner": "dba", "host": "127.0.0.1", "port": database_port(dev), "dbname": "shop", "username": "shop_app", "tls": "disable",
+                 "no_roles": True}
         path.write_text(json.dumps({"environments": {"prod": {"databases": {self.name: entry | options}}}}))
         dev.writ("apply", "-f", path, "--prune", "--yes", token="ADMIN")
 

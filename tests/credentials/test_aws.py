@@ -91,7 +91,7 @@ def dev(new_dev):
     dev.spawn("moto", tools.venv("moto", "moto[server]"), "-m", "moto.server", "-p", dev.spare_port(0))
     trust_endpoints(dev.start("--separate"))
     dev.apply_policy(CREATES_TABLES)
-    dev.as_superuser("CREATE ROLE shop_app_clone LOGIN IN ROLE shop_app; CREATE ROLE shop_restricted_clone LOGIN IN ROLE shop_restricted")
+    dev.as_superuser("CREATE ROLE shop_app_clone LOGIN IN ROLE shop_app")
     return dev
 
 
@@ -141,16 +141,17 @@ def test_alternating_users_fail_no_statement_and_the_first_owns_new_tables(dev, 
     assert shop.query("SELECT tableowner FROM pg_tables WHERE tablename = 'made_by_clone'") == "shop_app"
 
 
-def test_a_limited_role_with_alternating_users_is_refused(dev, aws):
-    main, limited = Secret(dev, aws, "shop_app"), Secret(dev, aws, "shop_restricted")
-    shop = DatabaseEntry(dev, password_from=main.source, restricted={"username": "shop_restricted", "password_from": limited.source})
-    assert until("a session", lambda: shop.query(who="ANALYST"), ignore=psycopg2.Error) == "shop_restricted"
-    limited.start_rotation("shop_restricted_clone")
-    limited.finish_rotation()
-    limited.start_rotation("shop_restricted")
-    with pytest.raises(psycopg2.OperationalError, match="restricted role .* cannot log in"):
-        shop.query(who="ANALYST")
-    until("the cause in the log", lambda: "only the main login can have alternating users" in (dev.dir / "log/edge.log").read_text())
+def test_roles_need_a_secret_of_their_own_if_the_main_password_changes(dev, aws):
+    main = Secret(dev, aws, "shop_app")
+    with pytest.raises(AssertionError, match="--role-secret-file"):
+        DatabaseEntry(dev, password_from=main.source, no_roles=False)
+
+    aws.secrets.create_secret(Name="writ/roles", SecretString='{"password": "only for the roles"}')
+    shop = DatabaseEntry(dev, password_from=main.source, no_roles=False, role_secret_from="aws-secret:writ/roles")
+    assert shop.query(who="ANALYST") == f"{shop.name}_restricted"
+    main.start_rotation("shop_app_clone")
+    main.finish_rotation()
+    assert shop.query(who="ANALYST") == f"{shop.name}_restricted"
 
 
 def test_a_secret_that_the_edge_does_not_list_is_refused(dev, aws):
@@ -172,13 +173,9 @@ def test_an_rds_token_equals_that_of_botocore(dev, rds):
 
 
 def test_harden_creates_roles_that_log_in_with_rds_tokens(dev, aws, rds):
-    dev.as_superuser("CREATE ROLE rds_iam; ALTER ROLE shop_app CREATEROLE; GRANT rds_iam TO shop_app WITH ADMIN OPTION")
+    dev.as_superuser("CREATE ROLE rds_iam; GRANT rds_iam TO shop_app WITH ADMIN OPTION")
     shop = DatabaseEntry(dev, password_from="rds-iam", **rds.entry).served()
-    harden = ("databases", "harden", shop.name, "--apply", "--restricted-password-from", "rds-iam", "--writer-password-from", "rds-iam")
-    assert "to credential_hosts" in dev.writ(*harden, token="ADMIN", env=aws.variables, check=False).stderr
-    lists = {"WRIT_EDGE_CREDENTIAL_SOURCES": "rds-iam", "WRIT_EDGE_CREDENTIAL_HOSTS": f"localhost:{rds.port}"}
-    done = dev.writ(*harden, token="ADMIN", env=aws.variables | lists)
-    assert f'restricted: {{username: "{shop.name}_restricted", password_from: "rds-iam"}}' in done.stderr
+    dev.writ("databases", "harden", shop.name, "--apply", "--role-secret-from", "rds-iam", token="ADMIN")
     until("the restricted role", lambda: shop.query(who="ANALYST") == f"{shop.name}_restricted", ignore=psycopg2.Error)
     members = f"SELECT count(*) FROM pg_authid WHERE rolname ^@ '{shop.name}' AND rolpassword IS NULL AND pg_has_role(oid, 'rds_iam', 'MEMBER')"
     assert query(dev.url("DIRECT"), members, user="postgres", password=dev.superuser_password()) == 2

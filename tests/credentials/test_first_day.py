@@ -42,7 +42,8 @@ def install(site, vault):
         path.write_text(path.read_text().replace(f'listen = "{balancer}', f'listen = "{server.host}'))
         set_options(path, **added)
         server.start(server.services[service].args)
-    server.write("writ.yaml", install_guide.block("yaml").replace("password_file: shop", f"password_from: {STATIC_ROLE}"))
+    server.write("writ.yaml", install_guide.block("yaml").replace("password_file: shop", f"password_from: {STATIC_ROLE}\n        role_secret_file: roles"))
+    server.output("umask 077; printf only-for-the-roles >root/etc/writ/credentials/roles")
     prints(server, "writ whoami", "user:ada")
     server.output("writ apply -f writ.yaml")
     return server

@@ -39,5 +39,5 @@ def add_shared(dev):
     dev.writ("databases", "add", "shared", "--environment", shop["environment"], "--owner", "dba",
              "--host", shop["host"], "--port", str(shop["port"]), "--dbname", shop["dbname"],
              "--username", shop["username"], "--password-file", password, "--tls", shop["tls"],
-             "--pooling", "transaction", "--connections-max", str(CONNECTIONS), token="ADMIN")
+             "--no-roles", "--pooling", "transaction", "--connections-max", str(CONNECTIONS), token="ADMIN")
     until("the shared database", lambda: answers(dev))

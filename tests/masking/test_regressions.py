@@ -53,7 +53,7 @@ def shop(dev):
 def add_database(dev, name, *options, port=None):
     return dev.writ("databases", "add", name, "--environment", "prod", "--owner", "dba", "--host", "127.0.0.1",
                     "--port", str(port or shop(dev)["port"]), "--username", "shop_app", "--password-file", secret(dev, "shop_app"),
-                    "--tls", "disable", *options, token="ADMIN", check=False)
+                    "--tls", "disable", "--no-roles", *options, token="ADMIN", check=False)
 
 
 def define(dev, table, *statements):

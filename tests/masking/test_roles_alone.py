@@ -1,9 +1,10 @@
-"""Tests the restricted role and the writer role as the only barrier, with an edge that forwards their statements unchanged."""
+"""Tests the limited roles as the only barrier, with an edge that forwards their statements unchanged."""
 
 import re
 
 import pytest
 
+from approvals.helpers import wait_for_edge
 from testkit import tools
 
 pytestmark = pytest.mark.alone
@@ -23,6 +24,21 @@ def dev(new_dev):
     dev = new_dev()
     dev.binary = tools.build_with_feature("writ-edge-postgres/test-pass-through", dev.work)
     return dev.start()
+
+
+def test_access_to_one_column_removes_the_barrier_for_no_other(dev):
+    dev.writ("identities", "groups", "user:dbora", "dba", "pii-readers", token="ADMIN")
+    path = dev.work / "hash.cedar"
+    path.write_text("""@id("hash") @mask("hash")
+        forbid (principal == User::"dboris", action == Action::"Unmasked", resource) when { resource.tag == "pii.email" };""")
+    dev.writ("policy", "apply", path, token="ADMIN")
+    wait_for_edge(dev)
+
+    for who, readable, closed in ("DBA1", "ssn", ["card_number"]), ("DBA2", "email", ["card_number", "ssn"]):
+        assert dev.psql(who, f"SELECT {readable} FROM customers WHERE id = 1") == dev.direct(f"SELECT {readable} FROM customers WHERE id = 1")
+        for query in [f"SELECT {column} FROM customers" for column in closed] + ["TABLE payments", "SET ROLE shop_app"]:
+            refused = dev.psql(who, query, check=False).stderr
+            assert "permission denied" in refused and "rule=" not in refused, (who, query, refused)
 
 
 def test_the_roles_protect_the_database_without_the_edges_checks(dev):

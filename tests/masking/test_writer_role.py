@@ -11,7 +11,7 @@ import pytest
 from approvals.helpers import approve, approved_script, run_script, wait_for_edge
 from drivers.helpers import PROGRAMS
 from testkit import tools
-from testkit.dev import ON_MAIN_LOGIN, SSN, until
+from testkit.dev import ON_MAIN_LOGIN, SSN, role_password, until
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -464,29 +464,27 @@ def test_a_role_with_too_many_rights_is_refused(dev, damage, repair, said):
 
 
 def test_a_session_must_reconnect_when_its_login_changes(dev):
-    for groups, role in ((["developers", "pii-readers"], "shop_app"), (["developers"], "shop_writer")):
+    for groups, role in ((["developers", "pii-readers"], "shop_writer_[0-9a-f]{8}"), (["developers"], "shop_writer")):
         connection = psycopg.connect(dev.url("DEVELOPER"), autocommit=True)
         dev.writ("identities", "groups", "user:dana", *groups, token="ADMIN")
         wait_for_edge(dev)
         with pytest.raises(psycopg.Error, match="access has changed"):
             connection.execute("SELECT ssn FROM customers")
-        assert dev.psql("DEVELOPER", WHO) == role
+        assert re.fullmatch(role, dev.psql("DEVELOPER", WHO))
 
 
 def test_apply_sets_up_dropped_roles_and_pooled_sessions_never_share_logins(dev):
-    dev.as_superuser("DROP OWNED BY shop_writer, shop_restricted; DROP ROLE shop_writer, shop_restricted")
+    dev.as_superuser("DROP OWNED BY shop_writer, shop_restricted; DROP ROLE shop_writer, shop_restricted; ALTER ROLE shop_app NOCREATEROLE")
     assert "must use the writer role" in error(dev, WHO)
     dev.use_main_login_only("--pooling", "transaction", "--connections-max", "2")
-    for path in dev.dir.glob("secrets/shop_[wr]*.password"):
-        path.unlink()
     refused = harden(dev, "--apply")
-    assert refused.returncode == 1 and "shop_app may not set up the roles" in refused.stderr, refused
+    assert refused.returncode == 1 and "shop_app may not create roles" in refused.stderr, refused
     assert dev.psql("DEVELOPER", WHO) == "shop_app"
 
     done = harden(dev, "--apply", "--admin-username", "postgres", "--admin-password-variable", "WRIT_CREDENTIAL_ADMIN",
                   WRIT_CREDENTIAL_ADMIN=dev.superuser_password())
-    assert done.returncode == 0 and "now protects" in done.stdout + done.stderr, done
-    password = (dev.dir / "secrets/shop_writer.password").read_text(encoding="utf-8").strip()
+    assert done.returncode == 0 and "the right privileges" in done.stdout + done.stderr, done
+    password = role_password(dev.url("DIRECT"), "shop_writer")
     assert password not in dev.writ("cluster", "events", "--json", token="ADMIN").stdout
 
     held = dev.hold("CREATE TABLE pooled AS SELECT current_user::text AS who", WHO)

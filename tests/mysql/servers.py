@@ -6,7 +6,7 @@ import re
 import time
 
 from testkit import tools
-from testkit.dev import until
+from testkit.dev import role_password, until
 
 from .wire import Connection, ServerError
 
@@ -67,15 +67,15 @@ def direct(dev, *statements):
         return [session.rows(it) for it in statements][-1]
 
 
-def connect_directly_as(dev, account, password_file):
+def connect_directly_as(dev, account):
     """Connects a limited account without the edge."""
-    password = (dev.dir / "secrets" / password_file).read_text(encoding="utf-8").strip()
+    password = role_password(url_of(dev, "DIRECT"), account)
     return Connection(re.sub("//.*@", f"//{account}:{password}@", url_of(dev, "DIRECT")))
 
 
 def as_writer(dev, sql):
     """Runs a statement as the sample shop's writer account, which sees and may stop the connections of masked sessions."""
-    with connect_directly_as(dev, "shop_writer", "mariadb.shop_writer.password") as session:
+    with connect_directly_as(dev, "shop_writer") as session:
         return session.rows(sql)
 
 

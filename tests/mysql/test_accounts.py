@@ -24,7 +24,7 @@ def dev(server):
     wait_until_classified(dev, "app", "app.people.ssn")
     dev.writ("databases", "classify", "app", "app.people.nickname", "--set", "pii.name", "--reason", "test", token="ADMIN")
     assert account_of(dev, "DEVELOPER") == "app", "control: a database has no limited accounts at first"
-    assert "do not use this account" in harden(dev, "--check", check=False).stdout
+    assert "uses no roles" in harden(dev, "--check", check=False).stderr
     assert "--admin-username" in harden(dev, "--apply", check=False).stderr
     apply(dev)
     return dev
@@ -34,9 +34,9 @@ def harden(dev, *options, **more):
     return dev.writ("databases", "harden", "app", *options, token="ADMIN", **more)
 
 
-def apply(dev):
-    options = ["--admin-username", "operator", "--admin-password-variable", "WRIT_CREDENTIAL_ADMIN"]
-    return harden(dev, "--apply", *options, env={"WRIT_CREDENTIAL_ADMIN": PASSWORD})
+def apply(dev, *options, **more):
+    options = [*options, "--admin-username", "operator", "--admin-password-variable", "WRIT_CREDENTIAL_ADMIN"]
+    return harden(dev, "--apply", *options, env={"WRIT_CREDENTIAL_ADMIN": PASSWORD}, **more)
 
 
 def account_of(dev, who):
@@ -46,14 +46,13 @@ def account_of(dev, who):
 
 def test_each_session_gets_the_account_that_its_principal_needs(dev):
     assert [account_of(dev, it) for it in ("DEVELOPER", "AGENT", "ANALYST", "ADMIN")] == ["app_writer", "app_writer", "app_restricted", "app"]
-    assert "without DDL" in harden(dev, "--check").stdout
+    assert "the right privileges" in harden(dev, "--check").stdout
     assert "app_writer" in dev.writ("whoami", "--database", "app", token="DEVELOPER").stdout
-    with connect(dev) as dana:
-        assert "only a member of admins" in dana.query("SELECT * FROM writ.account_report()").error.message
+    assert "only a member of admins" in dev.writ("databases", "harden", "app", "--check", token="DEVELOPER", check=False).stderr
 
 
 def test_the_server_refuses_ddl_and_files_to_the_writer(dev):
-    with connect_directly_as(dev, "app_writer", "app_writer.password") as writer:
+    with connect_directly_as(dev, "app_writer") as writer:
         assert writer.query("UPDATE people SET visits = 100 WHERE id = 1").ok().changed_rows == 1
         for sql in ("DROP TABLE people", "CREATE TABLE t (n int)", "TRUNCATE people", "SELECT 1 INTO OUTFILE 'x'", "SET GLOBAL max_connections = 9",
                     "SELECT * FROM mysql.user", "CREATE TRIGGER t BEFORE INSERT ON people FOR EACH ROW SET @a = 1"):
@@ -65,9 +64,19 @@ def test_an_account_with_too_many_privileges_is_not_used(dev, server):
         root.rows("GRANT FILE ON *.* TO app_writer")
     assert "has FILE on *.*" in str(login_error(url_of(dev, "DEVELOPER")))
     assert "FILE" in harden(dev, "--check", check=False).stdout
-    assert "app_writer has FILE" in dev.writ("doctor", token="ADMIN", check=False).stdout
+    assert "app_writer, *.*: has FILE" in dev.writ("doctor", token="ADMIN", check=False).stdout
     apply(dev)
     assert login_error(url_of(dev, "DEVELOPER")) is None
+
+
+def test_an_account_with_another_password_is_reset_only_on_request(dev, server):
+    with Connection(server.root_url) as root:
+        root.rows("ALTER USER app_writer IDENTIFIED BY 'of-another-application'")
+    assert "harden app --apply" in str(login_error(url_of(dev, "DEVELOPER")))
+    assert "--take-over" in apply(dev, check=False).stderr
+    assert login_error(url_of(dev, "DEVELOPER")) is not None
+    apply(dev, "--take-over")
+    assert account_of(dev, "DEVELOPER") == "app_writer"
 
 
 def test_approved_ddl_runs_as_the_main_login_and_commits_as_it_would_directly(dev):

@@ -124,7 +124,7 @@ def test_commands_know_the_engine(dev):
     assert {it["name"]: it["engine"] for it in listed} == {"shop": "postgresql", "shop-mysql": "mysql"}
     server = urllib.parse.urlsplit(url_of(dev, "DIRECT"))
     add = ["databases", "add", "second", "--engine", "mysql", "--environment", "prod", "--owner", "dba", "--host", f"{server.hostname}:{server.port}",
-           "--dbname", "shop", "--username", server.username, "--password-file", "mysql.password", "--tls", "disable"]
+           "--dbname", "shop", "--username", server.username, "--password-file", "mysql.password", "--tls", "disable", "--no-roles"]
     assert "pool" in dev.writ(*add, "--pooling", "transaction", token="ADMIN", check=False).stderr
     added = dev.writ(*add, token="ADMIN")
     assert "has reached it" in added.stdout and "mysql_listen" in added.stderr

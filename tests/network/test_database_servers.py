@@ -96,7 +96,7 @@ def database_options(dev, mode, ca):
 def apply_database(dev, mode, ca):
     """Replaces all databases with one that has a new name. Returns the name and the epoch."""
     name, path = f"db{secrets.token_hex(4)}", dev.work / "writ.yaml"
-    path.write_text(json.dumps({"environments": {"prod": {"databases": {name: database_options(dev, mode, ca)}}}}))
+    path.write_text(json.dumps({"environments": {"prod": {"databases": {name: database_options(dev, mode, ca) | {"no_roles": True}}}}}))
     return name, json.loads(dev.writ("apply", "-f", path, "--prune", "--yes", "--json", token="ADMIN").stdout)["epoch"]
 
 

@@ -43,8 +43,7 @@ def add(dev, name, *options):
 @pytest.fixture(scope="module")
 def endpoints(dev):
     """`shop` has the limited roles. For `plain`, the edge is the only barrier."""
-    roles = [f"--{it}-{option}" for it in ("restricted", "writer") for option in (f"username=shop_{it}", f"password-file=shop_{it}.password")]
-    return [add(dev, "shop", *roles), add(dev, "plain")]
+    return [add(dev, "shop"), add(dev, "plain", "--no-roles")]
 
 
 def query(dev, database, *statements, who="DEVELOPER", **options):

@@ -65,7 +65,7 @@ def check_harden(dev, major):
 
     dev.use_main_login_only("--pooling", "transaction", "--connections-max", "3")
     wait_for_edge(dev)
-    dev.psql("SUPERUSER", "DROP OWNED BY shop_writer, shop_restricted", "DROP ROLE shop_writer, shop_restricted", "ALTER ROLE shop_app CREATEROLE")
+    dev.psql("SUPERUSER", "DROP OWNED BY shop_writer, shop_restricted", "DROP ROLE shop_writer, shop_restricted")
     assert dev.psql("DEVELOPER", "SELECT current_user", FIRST_SSN) == f"shop_app\n{MASK}"
     assert harden("--check").returncode != 0, "control: the roles are missing"
     done = harden("--apply")
@@ -80,6 +80,15 @@ def check_harden(dev, major):
         assert dev.psql(who, "SELECT current_user", FIRST_SSN) == f"{role}\n{MASK}"
         done = dev.psql("SUPERUSER", f"SET ROLE {role}", "SELECT min(id) FROM customers", FIRST_SSN, check=False)
         assert done.stdout == "SET\n1\n" and "42501" in done.stderr, done
+
+    # The edge creates an extended role for its first session, and drops it when nobody needs it.
+    extended = "SELECT count(*) FROM pg_roles WHERE rolname ^@ 'shop_writer_'"
+    dev.apply_policy('@id("email") permit (principal == User::"dana", action == Action::"Unmasked", resource) when { resource.tag == "pii.email" };')
+    role, email, ssn = dev.psql("DEVELOPER", "SELECT current_user, email, ssn FROM customers WHERE id = 1").split("|")
+    assert role.startswith("shop_writer_") and "example" in email and ssn == MASK
+    dev.apply_policy("")
+    dev.psql("SUPERUSER", f"SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = '{role}'")
+    assert harden("--apply").returncode == 0 and dev.psql("SUPERUSER", extended) == "0"
 
 
 def check_hold_with_dry_run(dev):

@@ -16,6 +16,7 @@ from .sandbox import DebianMachine, run
 pytestmark = pytest.mark.timeout(1200)
 
 PASSWORD = "choose-a-password"
+SUPERUSER_PASSWORD = "of-the-superuser"
 SERVICES = "writ-control-plane writ-lake writ-edge"
 # The exposure level of `systemd-analyze security` goes from 0 to 10. A unit without hardening has 9.6.
 EXPOSURE_MAX = 2.0
@@ -32,6 +33,7 @@ def set_up_database(machine, directory):
     machine.output("pg_conftool set listen_addresses '*' && echo 'hostssl all all all scram-sha-256' >>/etc/postgresql/15/main/pg_hba.conf")
     machine.output("systemctl restart postgresql@15-main && sudo -iu postgres createdb shop")
     machine.output("sudo -iu postgres psql -v ON_ERROR_STOP=1 shop", input=SAMPLE_SHOP.read_text() + install_guide.block("sql"))
+    machine.output("sudo -iu postgres psql", input=f"ALTER ROLE postgres PASSWORD '{SUPERUSER_PASSWORD}'")
     return (directory / "ca.pem").read_text()
 
 
@@ -60,7 +62,7 @@ def machines(artifacts, debian_root, network, tmp_path):
 
 
 def test_install_upgrade_and_remove_on_one_machine(machines, newer_package):
-    install_guide.follow("On one machine", machines, PASSWORD)
+    install_guide.follow("On one machine", machines, PASSWORD, SUPERUSER_PASSWORD)
     server = machines("writ")
     for unit in SERVICES.split():
         assert server.output(f"ps --format user= --pid $(systemctl show --value --property MainPID {unit})") == "writ"
@@ -109,7 +111,7 @@ def test_install_upgrade_and_remove_on_one_machine(machines, newer_package):
 
 
 def test_the_production_guide_works_as_written(machines):
-    install_guide.follow("For production", machines, PASSWORD)
+    install_guide.follow("For production", machines, PASSWORD, SUPERUSER_PASSWORD)
     roles = lambda: [member["role"] for member in json.loads(machines("cp1").output("writ cluster status --json"))["members"]]
     until("three voters", lambda: roles() == ["voter"] * 3)
 

@@ -65,6 +65,9 @@ channels:
     assert "declared unprotected: staging" in machine.run("writ doctor").stdout
     applied = last_event(machine)
 
+    without_roles = apply(machine, manifest.replace("password_file: acme", "password_file: acme, no_roles: true"))
+    assert without_roles.returncode == 1 and "would remove the limited roles of database prod/acme" in without_roles.stderr
+
     smaller = manifest.replace("one.invalid", "three.invalid").replace("dora, ", "")
     refused = apply(machine, smaller)
     assert refused.returncode == 1 and "would remove user:dora from oncall" in refused.stderr and "--prune" in refused.stderr
@@ -86,7 +89,7 @@ def test_same_named_databases_in_different_environments_are_independent(site, de
     manifest = f"""
 environments:
   prod: {{databases: {{acme: {database % "dba"}}}}}
-  staging: {{databases: {{acme: {database % "testers"}}}}}
+  staging: {{databases: {{acme: {database % "testers, role_prefix: acme_staging"}}}}}
 groups: {{developers: [dana, tess], testers: [tess]}}
 """
     invitations = json.loads(apply(first, manifest, "--invite --json").stdout)["invitations"]
@@ -118,12 +121,16 @@ def test_doctor_checks_the_database_roles(dev):
         found = json.loads(dev.writ("doctor", "--json", token="ADMIN", check=False).stdout)
         return {finding["check"]: finding for finding in found if finding["status"] != "ok"}
 
+    assert "CREATEROLE" in problems()["database role"]["message"]
+    dev.as_superuser("ALTER ROLE shop_app NOCREATEROLE")
+    assert "the role does not exist" in problems()["limited roles"]["message"], "pii-readers would be refused"
+    dev.writ("databases", "harden", "shop", "--apply", "--admin-username", "postgres", token="ADMIN", input=dev.superuser_password())
     until("the sample to be healthy", lambda: problems().keys() == {"control plane", "backup"}, 30, 0.5)
     direct = urllib.parse.urlsplit(dev.env["WRIT_DIRECT_URL"])
     superuser = f"postgresql://postgres:{(dev.dir / 'secrets/postgres.password').read_text()}@{direct.hostname}:{direct.port}/shop"
     # The edge would revoke a grant to the role itself before the check.
     dev.run(["psql", superuser, "-Xc", "ALTER ROLE shop_app SUPERUSER; GRANT SELECT (ssn) ON customers TO PUBLIC"])
-    found = until("the edge to see the grant", lambda: "restricted role" in (seen := problems()) and seen, 30, 0.5)
+    found = until("the edge to see the grant", lambda: "limited roles" in (seen := problems()) and seen, 30, 0.5)
     assert 'ALTER ROLE "shop_app" NOSUPERUSER' in found["database role"]["fix"]
-    assert "ssn" in found["restricted role"]["message"]
+    assert "ssn" in found["limited roles"]["message"]
     assert dev.writ("doctor", token="ADMIN", check=False).returncode == 1

@@ -16,7 +16,7 @@ environments:
   prod:
     databases:
       shop:
-        {{owner: dba, host: 127.0.0.1, port: {dev.port_base + 4}, username: shop_app, tls: disable, password_file: {dev.dir}/secrets/shop_app.password,
+        {{owner: dba, host: 127.0.0.1, port: {dev.port_base + 4}, username: shop_app, tls: disable, no_roles: true, password_file: {dev.dir}/secrets/shop_app.password,
          columns: {{public.products.title: pii.name, public.customers.email: harmless}}}}
 groups: {{batch: [nina, service:billing]}}
 services: [billing, mailer]

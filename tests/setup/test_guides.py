@@ -95,7 +95,7 @@ def psql(statement):
 
 def install(site):
     site.dev.kill("EDGE")  # Only the PostgreSQL server of `writ dev` is used.
-    site.dev.as_superuser("DROP OWNED BY shop_restricted, shop_writer; DROP ROLE shop_restricted, shop_writer")
+    site.dev.as_superuser("DROP OWNED BY shop_restricted, shop_writer; DROP ROLE shop_restricted, shop_writer; ALTER ROLE shop_app NOCREATEROLE")
     first = site("cp1")
     first.output(f"writ init control-plane --host cp1.example.org --lake lake.example.org --admin ada --port-base {site.block}")
     first.write("writ.yaml", install_guide.block("yaml"))
@@ -103,6 +103,8 @@ def install(site):
     lake, edge = install_guide.JOIN_TOKEN.findall(first.output("writ join-token lake edge --environment prod"))
     site("lake").output(f"writ join {lake}")
     site("writ").output(f"writ join {edge} --host writ.example.org --credential shop", site.password)
+    harden = "writ databases harden shop --apply --admin-username postgres"
+    until("the roles", lambda: first.output(harden, site.dev.superuser_password()), interval=0.5, ignore=AssertionError)
     for name in "ada", "dora", "audrey":
         site(name).output("writ join", first.output(f"writ identities invite user:{name}"))
     shows(site("dora"), psql("SELECT email FROM customers LIMIT 1"), "***@***.***")
@@ -127,15 +129,12 @@ def connecting(page, site):
 
 
 def database_roles(page, site):
-    edge, first = site("writ"), site("cp1")
-    edge.output("writ join", first.output("writ identities invite user:ada"))
-    assert "--admin-username" in edge.run(page.take("--apply")[0]).stderr  # shop_app cannot create roles.
-    page.run(edge, "--admin-username", {"…": site.dev.superuser_password()})
-    edge.output("writ logout")
-    page.run(site("ada"), "--check")
-    assert "1 to change" in first.output("writ apply -f writ.yaml --dry-run")
-    first.write("writ.yaml", install_guide.block("yaml").replace("groups:", textwrap.indent(page.block("yaml"), " " * 8) + "groups:"))
-    assert "prod/shop" not in first.output("writ apply -f writ.yaml --dry-run")
+    ada = site("ada")
+    site.dev.as_superuser("ALTER ROLE shop_writer PASSWORD 'changed'")
+    assert "--admin-username" in ada.run(page.take("--apply")[0]).stderr  # shop_app cannot create roles.
+    page.run(ada, "--admin-username", {"…": site.dev.superuser_password()})
+    page.run(ada, "--check")
+    assert "prod/shop" not in site("cp1").output("writ apply -f writ.yaml --dry-run")
     shows(site("dana"), psql("SELECT current_user"), "shop_writer")
 
 
@@ -257,12 +256,11 @@ def mysql(page, site):
                           "CREATE TABLE orders.customers (id int PRIMARY KEY, full_name text, ssn text)", "INSERT INTO orders.customers VALUES (1, 'Ann Lee', '113-17-1000')"]:
             root.rows(statement)
     edge.output("umask 077; printf s3cret >root/etc/writ/credentials/orders.password")
-    page.run(site("ada"), "databases add", {"db.example.com": f"{server.url.split('@')[1].split('/')[0]} --tls require"})
+    page.run(site("ada"), "databases add", {"db.example.com": f"{server.url.split('@')[1].split('/')[0]} --tls require", "root": "operator"})
     settings = edge.home / "root/etc/writ/edge.toml"
     settings.write_text(page.block("toml").replace("0.0.0.0:3306", f"{edge.host}:{port}") + settings.read_text())
     edge.restart("edge")
-    edge.output("writ join", site("cp1").output("writ identities invite user:ada"))
-    page.run(edge, "harden", {"root": "operator"})
+    page.run(site("ada"), "harden", {"root": "operator"})
     dana.env["PATH"] = f"{mysql_programs()}:{dana.env['PATH']}"
     shows(dana, page.take("connect shop-mysql", {"shop-mysql": "orders"})[0], "***-**-****")
     token = "$(writ token issue --for edge/prod)"

@@ -18,7 +18,7 @@ def findings(machine):
 
 def test_production_takes_at_most_ten_commands(site):
     assert len(install_guide.commands("For production")) <= 10
-    install_guide.follow("For production", site, site.password)
+    install_guide.follow("For production", site, site.password, site.dev.superuser_password())
     first = site("cp1")
     until("three voters", lambda: "3 voters" in findings(first).get(("control plane", "ok"), {}).get("message", ""))
     assert len(json.loads(first.output("writ identities list --json"))) == 8

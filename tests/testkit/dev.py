@@ -1,6 +1,7 @@
 """Starts, drives and stops `writ dev`. No other test code does."""
 
 import glob
+import hmac
 import json
 import os
 import pathlib
@@ -34,6 +35,13 @@ permit (principal, action == Action::"ComputeOnMask", resource);
 '''
 # Whoever may create tables without an approval uses the main login, so the edge is the only barrier.
 ON_MAIN_LOGIN = CREATES_TABLES
+
+
+def role_password(url, role):
+    """Returns the password that an edge derives for a limited role, from the main login's URL."""
+    main = urllib.parse.urlsplit(url)
+    purpose = f"writ role password 1\0{main.hostname}\0{main.port}\0{role}"
+    return hmac.digest(urllib.parse.unquote(main.password).encode(), purpose.encode(), "sha256").hex()
 
 
 def until(what, condition, seconds=PATIENCE_SECONDS, interval=0.02, ignore=()):
@@ -178,11 +186,11 @@ class WritDev:
         self._approver = None
 
     def use_main_login_only(self, *options):
-        """Removes the restricted role and the writer role from the shop's entry, so that the edge is the only barrier."""
+        """Adds the shop again without limited roles, so that the edge is the only barrier."""
         direct = urllib.parse.urlsplit(self.url("DIRECT"))
         self.writ("databases", "add", "shop", "--environment", "prod", "--owner", "dba", "--host", direct.hostname,
                   "--port", str(direct.port), "--username", direct.username, "--tls", "disable",
-                  "--password-file", self.dir / "secrets/shop_app.password", *options, token="ADMIN")
+                  "--password-file", self.dir / "secrets/shop_app.password", "--no-roles", *options, token="ADMIN")
         return self
 
     def requested(self, *args, token="ADMIN", env=None):

@@ -30,7 +30,7 @@ def commands(heading):
     return found
 
 
-def follow(heading, machines, password):
+def follow(heading, machines, password, superuser_password):
     """Runs the commands under `heading`, and then Dana's. `machines` returns the machine of a name."""
     tokens, invitation = [], None
     for name, line, expected in commands(heading) + commands("Connect"):
@@ -40,14 +40,14 @@ def follow(heading, machines, password):
         line = line.replace("INVITATION", str(invitation)).replace("TOKEN", tokens.pop(0) if "TOKEN" in line else "")
 
         def attempt():
-            done = machine.run(line, input=password + "\n")
+            done = machine.run(line, input=(superuser_password if "--admin-username" in line else password) + "\n")
             shown = [text.strip() for text in done.stdout.splitlines()]
             assert done.returncode == 0 and all(text in shown for text in expected), f"{name}: {line}\n{done.stdout}{done.stderr}"
             return done
 
         # Nodes that have just started need a moment to connect, and to classify the columns.
-        is_read_only = line.startswith(("writ doctor", "writ connect"))
-        output = (until(line, attempt, 90, 0.5, ignore=AssertionError) if is_read_only else attempt()).stdout
+        can_repeat = line.startswith(("writ doctor", "writ connect", "writ databases harden"))
+        output = (until(line, attempt, 90, 0.5, ignore=AssertionError) if can_repeat else attempt()).stdout
         tokens += JOIN_TOKEN.findall(output)
         if found := re.search(r"user:dana .*\nwrit join (\S+)", output):
             invitation = found[1]

@@ -12,7 +12,8 @@ use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
 
 use crate::args::{
-    AddDatabase, LimitedLogins, PoolingMode, ProviderPreset, StaleBehavior, TlsFiles, TlsMode,
+    AddDatabase, PoolingMode, ProviderPreset, RoleChoice, RoleOptions, StaleBehavior, TlsFiles,
+    TlsMode,
 };
 use crate::failure::{Failure, Result, file_error, suggest_for_unknown_field};
 
@@ -85,8 +86,8 @@ pub(super) struct DatabaseSpec {
     username: String,
     #[serde(flatten)]
     password: PasswordSpec,
-    restricted: Option<LoginSpec>,
-    writer: Option<LoginSpec>,
+    #[serde(flatten)]
+    limited_roles: RoleSpec,
     client_certificate: Option<ClientCertificateSpec>,
     tls: Option<TlsMode>,
     tls_ca_file: Option<String>,
@@ -103,15 +104,17 @@ pub(super) struct DatabaseSpec {
     pub(super) columns: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct LoginSpec {
-    username: String,
-    #[serde(flatten)]
-    password: PasswordSpec,
+#[derive(Debug, Deserialize)]
+struct RoleSpec {
+    #[serde(default)]
+    no_roles: bool,
+    role_prefix: Option<String>,
+    role_secret_file: Option<String>,
+    role_secret_variable: Option<String>,
+    role_secret_from: Option<String>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Deserialize)]
 struct PasswordSpec {
     #[serde(rename = "password_file")]
     file: Option<String>,
@@ -304,29 +307,32 @@ impl PasswordSpec {
     }
 }
 
-impl DatabaseSpec {
-    fn restricted_and_writer_logins(&self) -> Result<LimitedLogins> {
-        let no_role = LoginSpec::default();
-        let [restricted, writer] =
-            [&self.restricted, &self.writer].map(|it| it.as_ref().unwrap_or(&no_role));
-        for login in [restricted, writer] {
-            login.password.check_single_source()?;
+impl RoleSpec {
+    fn to_choice(&self) -> Result<RoleChoice> {
+        let secrets = [&self.role_secret_file, &self.role_secret_variable, &self.role_secret_from];
+        let secret_count = secrets.into_iter().flatten().count();
+        if secret_count > 1 {
+            return Err(Failure::usage(
+                "set only one of role_secret_file, role_secret_variable and role_secret_from",
+            ));
         }
-        Ok(LimitedLogins {
-            restricted_username: self.restricted.as_ref().map(|it| it.username.clone()),
-            restricted_password_file: restricted.password.file.clone(),
-            restricted_password_variable: restricted.password.variable.clone(),
-            restricted_password_from: parse_optional(
-                "password_from",
-                restricted.password.from.as_ref(),
-            )?,
-            writer_username: self.writer.as_ref().map(|it| it.username.clone()),
-            writer_password_file: writer.password.file.clone(),
-            writer_password_variable: writer.password.variable.clone(),
-            writer_password_from: parse_optional("password_from", writer.password.from.as_ref())?,
-        })
-    }
+        if self.no_roles && (secret_count > 0 || self.role_prefix.is_some()) {
+            return Err(Failure::usage(
+                "no_roles cannot be combined with a role prefix or a role secret",
+            ));
+        }
 
+        let options = RoleOptions {
+            role_prefix: self.role_prefix.clone(),
+            role_secret_file: self.role_secret_file.clone(),
+            role_secret_variable: self.role_secret_variable.clone(),
+            role_secret_from: parse_optional("role_secret_from", self.role_secret_from.as_ref())?,
+        };
+        Ok(RoleChoice { no_roles: self.no_roles, options, administrator: Default::default() })
+    }
+}
+
+impl DatabaseSpec {
     /// Validates the settings, and converts them to the database `name` in `environment`.
     pub(super) fn to_model(&self, environment: &str, name: &str) -> Result<Database> {
         self.password.check_single_source()?;
@@ -335,7 +341,6 @@ impl DatabaseSpec {
         let target_session_attrs =
             parse_optional("target_session_attrs", self.target_session_attrs.as_ref())?;
         let password_from = parse_optional("password_from", self.password.from.as_ref())?;
-        let login = self.restricted_and_writer_logins()?;
         let label = parse_optional("label", self.label.as_ref())?;
         let mut roles = Vec::new();
         for rule in &self.roles {
@@ -364,7 +369,7 @@ impl DatabaseSpec {
             password_file: self.password.file.clone(),
             password_variable: self.password.variable.clone(),
             password_from,
-            login,
+            limited_roles: self.limited_roles.to_choice()?,
             files: tls_files,
             tls: self.tls.unwrap_or(TlsMode::VerifyFull),
             pooling: self.pooling.unwrap_or(PoolingMode::Session),

@@ -22,7 +22,7 @@ use self::report::ShownChange;
 use crate::args::{ApplyArgs, ChangesFormat};
 use crate::client::{self, AdminClient};
 use crate::commands::approvals::templates;
-use crate::commands::policy;
+use crate::commands::{databases, harden, policy};
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{OutputFormat, print_note, print_result, say};
 use crate::settings::ClientSettings;
@@ -193,9 +193,14 @@ async fn execute_plan(
     result_json["applied"] = json!(true);
     result_json["epoch"] = json!(applied.epoch);
 
+    let mut next_steps = String::new();
+    for (step, _) in &steps {
+        next_steps += &set_up_roles(settings, admin, step, applied.epoch).await?;
+    }
+
     // A template's SQL must be analyzed by the proxy (edge) for its database, so templates are
     // proposed only after their databases exist.
-    let mut next_steps = propose_templates(settings, templates, result_json).await?;
+    next_steps += &propose_templates(settings, templates, result_json).await?;
 
     if args.invite {
         for (step, _) in &steps {
@@ -206,6 +211,30 @@ async fn execute_plan(
     }
 
     Ok(next_steps)
+}
+
+/// If `step` has added or changed a database with limited roles, has an edge set them up. Returns what is left to do.
+async fn set_up_roles(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    step: &Step,
+    epoch: u64,
+) -> Result<String> {
+    let Change::Command(v1::Command { command: Some(Command::AddDatabase(add)) }) = &step.change
+    else {
+        return Ok(String::new());
+    };
+    let Some(entry) = add.database.as_ref().filter(|entry| !entry.no_roles) else {
+        return Ok(String::new());
+    };
+
+    if !databases::is_reached_in_time(admin, entry, epoch).await? {
+        return Ok(format!("\nLeft to do: {}", databases::create_roles_later_hint(entry)));
+    }
+    match harden::set_up_new_roles(settings, entry, None).await {
+        Ok(()) => Ok(String::new()),
+        Err(failure) => Ok(format!("\nLeft to do: {failure}")),
+    }
 }
 
 /// If `step` changes the policies, adds a report of its effect for the approver.

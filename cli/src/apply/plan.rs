@@ -224,7 +224,17 @@ fn database_step(
     let old_settings = old.map(|old| json!(old));
     let command = Command::AddDatabase(v1::AddDatabase { database: Some((&new).into()) });
     let change = change_from_command(command);
-    Ok(Some(Step::create_or_update(label, old_settings.as_ref(), &json!(new), change)))
+    let mut step = Step::create_or_update(label, old_settings.as_ref(), &json!(new), change);
+
+    // A database that loses its roles loses a barrier, which needs `--prune`.
+    let old_roles = old.and_then(|old| old.limited_roles.as_ref());
+    if old_roles.is_some() && new.limited_roles.is_none() {
+        step.action = Action::Remove;
+        step.label = format!("the limited roles of {}", step.label);
+    } else if old_roles != new.limited_roles.as_ref() {
+        step.details.extend(crate::commands::harden::announce_roles(&new));
+    }
+    Ok(Some(step))
 }
 
 /// Returns a note about each name that may be a mistake: a new group that resembles an existing

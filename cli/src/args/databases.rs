@@ -15,20 +15,20 @@ pub(crate) enum DatabasesCommand {
     ///
     /// When replacing an entry, repeat all of its options.
     ///
-    /// Waits up to 15 seconds for an edge of the environment to reach the database.
+    /// Waits up to 15 seconds for an edge of the environment to reach the database. That edge then creates the limited roles
+    /// with which the database itself enforces masks, unless you pass --no-roles or --role.
     ///
-    /// Exits with 1 if edges are connected but none reaches it. The entry is saved either way.
+    /// Exits with 1 if edges are connected but none reaches it, or if the roles cannot be created. The entry is saved either way.
     Add(Box<AddDatabase>),
     /// Remove a database from Writ; the PostgreSQL database itself is not changed
     Remove {
         /// Name of the database, or ENVIRONMENT/NAME
         name: String,
     },
-    /// Set up the limited roles or accounts that masked sessions use
+    /// Set up or check the limited roles that sessions with masks use
     ///
-    /// The restricted role reads unmasked columns. The writer role also changes rows. Without --apply
-    /// or --check, this prints the SQL and changes nothing. The roles are named NAME_restricted and
-    /// NAME_writer, unless the database already has others.
+    /// A database has one role for each set of readable columns, read-only or writing. Without --apply or --check,
+    /// this prints the SQL for a DBA and changes nothing.
     Harden(Box<HardenArgs>),
     /// Show or override the classification of columns
     Classify {
@@ -61,31 +61,27 @@ pub(crate) enum DatabasesCommand {
 }
 
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("needs_apply").multiple(true).requires("apply")
+    .args(["admin_username", "role_prefix", "role_secret_file", "role_secret_variable", "role_secret_from"]))]
 pub(crate) struct HardenArgs {
     /// Name of the database, or ENVIRONMENT/NAME
     pub(crate) name: String,
     /// Check the roles' privileges instead of printing the script; exit with 1 if they differ
     #[arg(long, conflicts_with = "apply")]
     pub(crate) check: bool,
-    /// Create both roles, set their passwords, and make the edges use them; run this on an edge's machine
+    /// Have an edge create or reset the roles, and drop unused ones
     ///
-    /// This connects to the database directly. The first run ends the database's open sessions. A password file
-    /// that does not exist is created. A variable or a Vault secret must exist already. For Vault, set
-    /// VAULT_ADDR and run `vault login`. The edge's credential_sources and credential_hosts apply.
+    /// If the database had no roles, this ends its open sessions.
     #[arg(long)]
     pub(crate) apply: bool,
-    /// The edge's credentials_dir, for the new password files [default: that of the main login's file]
-    #[arg(long, value_name = "DIR", requires = "apply")]
-    pub(crate) credentials_dir: Option<std::path::PathBuf>,
-    /// PostgreSQL role that creates the roles [default: the edge's main login]
-    #[arg(long, value_name = "ROLE", requires_all = ["apply", "admin_password_variable"])]
-    pub(crate) admin_username: Option<String>,
-    /// Environment variable that contains that role's password; its name starts with WRIT_CREDENTIAL_
-    #[arg(long, value_name = "VARIABLE", requires = "admin_username")]
-    pub(crate) admin_password_variable: Option<String>,
+    /// Also reset roles of the same names that are not known to be this database's
+    #[arg(long, conflicts_with = "check")]
+    pub(crate) take_over: bool,
     #[command(flatten)]
-    pub(crate) login: LimitedLogins,
-    /// Address of an edge that serves the database [default: ask the control plane]
+    pub(crate) administrator: AdministratorOptions,
+    #[command(flatten)]
+    pub(crate) roles: RoleOptions,
+    /// Main port of an edge that serves the database [default: ask the control plane]
     #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
     pub(crate) edge: Option<String>,
 }
@@ -131,7 +127,7 @@ pub(crate) struct AddDatabase {
     #[arg(long, value_name = "SOURCE", conflicts_with_all = ["password_file", "password_variable"])]
     pub(crate) password_from: Option<CredentialRef>,
     #[command(flatten)]
-    pub(crate) login: LimitedLogins,
+    pub(crate) limited_roles: RoleChoice,
     /// TLS mode for connections from the edge to the server
     #[arg(long, default_value = "verify-full")]
     pub(crate) tls: TlsMode,
@@ -149,7 +145,7 @@ pub(crate) struct AddDatabase {
     /// Map principals to a PostgreSQL role; repeatable, and the first match applies
     ///
     /// The forms are user:NAME=ROLE, group:NAME=ROLE and *=ROLE.
-    #[arg(long = "role", value_name = "WHOM=ROLE", conflicts_with_all = ["restricted_username", "writer_username"])]
+    #[arg(long = "role", value_name = "WHOM=ROLE", conflicts_with_all = ["RoleOptions", "admin_username"])]
     pub(crate) roles: Vec<RoleRule>,
     /// Tag that policies can refer to; repeatable
     #[arg(long = "tag", value_name = "NAME=VALUE")]
@@ -170,31 +166,40 @@ pub(crate) struct TlsFiles {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct LimitedLogins {
-    /// Role for read-only sessions that may see no sensitive column (see `writ databases harden`)
+pub(crate) struct RoleChoice {
+    /// Create no roles: sessions with masks use the main login, and only the edge enforces masks
+    #[arg(long, conflicts_with_all = ["RoleOptions", "admin_username"])]
+    pub(crate) no_roles: bool,
+    #[command(flatten)]
+    pub(crate) options: RoleOptions,
+    #[command(flatten)]
+    pub(crate) administrator: AdministratorOptions,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RoleOptions {
+    /// Start of the limited roles' names [default: NAME]
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) role_prefix: Option<String>,
+    /// File on the edges' machines with the secret from which they derive the roles' passwords [default: the main login's password]
+    #[arg(long, value_name = "FILE", group = "role_secret")]
+    pub(crate) role_secret_file: Option<String>,
+    /// Environment variable of the edges that contains that secret
+    #[arg(long, value_name = "VARIABLE", group = "role_secret")]
+    pub(crate) role_secret_variable: Option<String>,
+    /// Secret store that supplies that secret, or a cloud login with whose tokens the roles log in, such as rds-iam
+    #[arg(long, value_name = "SOURCE", group = "role_secret")]
+    pub(crate) role_secret_from: Option<CredentialRef>,
+}
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct AdministratorOptions {
+    /// Database login that creates the roles; the edge uses it once [default: the edge's main login]
     #[arg(long, value_name = "ROLE")]
-    pub(crate) restricted_username: Option<String>,
-    /// File on the edge's machine that contains the restricted role's password
-    #[arg(long, value_name = "FILE", group = "restricted_password")]
-    pub(crate) restricted_password_file: Option<String>,
-    /// Environment variable of the edge that contains the restricted role's password
-    #[arg(long, value_name = "VARIABLE", group = "restricted_password")]
-    pub(crate) restricted_password_variable: Option<String>,
-    /// Secret store or cloud login that supplies the restricted role's password
-    #[arg(long, value_name = "SOURCE", group = "restricted_password")]
-    pub(crate) restricted_password_from: Option<CredentialRef>,
-    /// Role for other sessions that may see no sensitive column and need an approval for DDL
-    #[arg(long, value_name = "ROLE")]
-    pub(crate) writer_username: Option<String>,
-    /// File on the edge's machine that contains the writer role's password
-    #[arg(long, value_name = "FILE", group = "writer_password")]
-    pub(crate) writer_password_file: Option<String>,
-    /// Environment variable of the edge that contains the writer role's password
-    #[arg(long, value_name = "VARIABLE", group = "writer_password")]
-    pub(crate) writer_password_variable: Option<String>,
-    /// Secret store or cloud login that supplies the writer role's password
-    #[arg(long, value_name = "SOURCE", group = "writer_password")]
-    pub(crate) writer_password_from: Option<CredentialRef>,
+    pub(crate) admin_username: Option<String>,
+    /// Environment variable of this command that contains that login's password [default: read standard input]
+    #[arg(long, value_name = "VARIABLE", requires = "admin_username")]
+    pub(crate) admin_password_variable: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Deserialize)]

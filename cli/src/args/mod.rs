@@ -34,7 +34,8 @@ pub(crate) use channels::{AddChannel, ChannelsCommand};
 use clap::{Args, Parser, Subcommand};
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use databases::{
-    AddDatabase, DatabasesCommand, HardenArgs, LimitedLogins, PoolingMode, TlsFiles, TlsMode,
+    AddDatabase, AdministratorOptions, DatabasesCommand, HardenArgs, PoolingMode, RoleChoice,
+    RoleOptions, TlsFiles, TlsMode,
 };
 pub(crate) use dev::{DevArgs, DevCommand, DevStartArgs};
 pub(crate) use edges::{EdgesCommand, JoinTokenArgs};

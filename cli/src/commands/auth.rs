@@ -217,6 +217,32 @@ pub(crate) fn read_secret_from_stdin(what: &str) -> Result<String> {
     }
 }
 
+/// Reads a line from standard input. A terminal does not show it.
+#[cfg(feature = "server")]
+pub(crate) fn read_without_echo(what: &str) -> Result<String> {
+    use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+    let input = std::io::stdin();
+    if !input.is_terminal() {
+        return read_secret_from_stdin(what);
+    }
+    let Ok(visible) = tcgetattr(&input) else {
+        return read_secret_from_stdin(what);
+    };
+    let mut hidden = visible.clone();
+    hidden.local_modes = (hidden.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+    let _ = tcsetattr(&input, OptionalActions::Now, &hidden);
+    let line = read_secret_from_stdin(what);
+    let _ = tcsetattr(&input, OptionalActions::Now, &visible);
+    line
+}
+
+/// Reads a line from standard input. A client-only build cannot turn off a terminal's echo.
+#[cfg(not(feature = "server"))]
+pub(crate) fn read_without_echo(what: &str) -> Result<String> {
+    read_secret_from_stdin(what)
+}
+
 /// Creates a one-time link to the console, and opens or prints it.
 pub(crate) async fn open_console(settings: &ClientSettings, print: bool) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;

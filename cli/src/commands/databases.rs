@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use writ_model::config::{BEHIND_POOLER_REASON, CredentialRef, DatabaseEngine};
+use writ_model::config::{BEHIND_POOLER_REASON, CredentialRef, Database, DatabaseEngine};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::args::{AddDatabase, DatabasesCommand, LimitedLogins, PoolingMode, TlsMode};
+use super::harden;
+use crate::args::{AddDatabase, DatabasesCommand, PoolingMode, RoleOptions, TlsMode};
 use crate::client::{self, AdminClient};
 use crate::engines;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{print_result, print_rows};
+use crate::output::{print_note, print_result, print_rows};
 use crate::settings::ClientSettings;
 
 /// How long to wait for an edge to reach a new database. This includes reading the catalog, and the
@@ -53,11 +54,8 @@ pub(crate) async fn run(
     let (message, change) = match command {
         DatabasesCommand::List => return list(settings).await,
         DatabasesCommand::Add(add) => return add_database(settings, *add).await,
-        DatabasesCommand::Harden(harden) => return super::harden::run(settings, *harden).await,
-        DatabasesCommand::Remove { name } => {
-            let message = format!("{name} is removed");
-            (message, Command::RemoveDatabase(v1::RemoveDatabase { name }))
-        }
+        DatabasesCommand::Harden(args) => return harden::run(settings, *args).await,
+        DatabasesCommand::Remove { name } => return remove_database(settings, name).await,
 
         // Without a column, `classify` lists the database's columns.
         DatabasesCommand::Classify { name, column: None, all, .. } => {
@@ -97,16 +95,39 @@ pub(crate) async fn run(
     print_submit_result(settings, &message, reply)
 }
 
+async fn remove_database(settings: &ClientSettings, name: String) -> Result<CommandOutcome> {
+    let mut admin = client::connect(settings).await?;
+    let entry = client::find_database(&mut admin, &name).await.ok();
+    let message = format!("{name} is removed");
+    let reply =
+        client::submit(&mut admin, Command::RemoveDatabase(v1::RemoveDatabase { name })).await?;
+
+    if let Some(v1::Database { no_roles: false, role_prefix: prefix, .. }) = entry {
+        print_note(&format!(
+            "note: the roles whose names start with {prefix}_restricted and {prefix}_writer remain on the server. \
+             No edge uses them, and a DBA can drop them."
+        ));
+    }
+    print_submit_result(settings, &message, reply)
+}
+
 /// Registers a database with the control plane, waits for the edges (Writ's proxies) to try
 /// connecting to it, and reports the result. The registration stays even if they cannot connect.
 async fn add_database(settings: &ClientSettings, args: AddDatabase) -> Result<CommandOutcome> {
     let name = args.name.clone();
     let environment = args.environment.clone();
     let engine = args.engine;
+    let administrator = harden::read_administrator_login(&args.limited_roles.administrator)?;
     let database = database_from_args(args)?;
 
+    let model = Database::try_from(database.clone()).ok();
+    let roles_note = model.as_ref().and_then(harden::announce_roles);
+    if let Some(note) = &roles_note {
+        print_note(&format!("Adding {name} {note}. To do without them, pass --no-roles."));
+    }
+
     let mut admin = client::connect(settings).await?;
-    let command = Command::AddDatabase(v1::AddDatabase { database: Some(database) });
+    let command = Command::AddDatabase(v1::AddDatabase { database: Some(database.clone()) });
     let reply = client::submit(&mut admin, command).await?;
 
     // The entry is saved at this point. Wait for the edges to try it.
@@ -134,21 +155,44 @@ async fn add_database(settings: &ClientSettings, args: AddDatabase) -> Result<Co
     if let Some(hint) = port_hint
         && !client::has_edge_port(&mut admin, &environment, &name).await?
     {
-        crate::output::print_note(&format!("note: no edge has a port for {name} yet. {hint}"));
+        print_note(&format!("note: no edge has a port for {name} yet. {hint}"));
     }
 
     // Two entries for the same database do not share their rules, so the user is warned.
     if let Some(other) = find_entry_with_same_target(&mut admin, &environment, &name).await? {
-        crate::output::print_note(&format!(
+        print_note(&format!(
             "note: {name} is the same database as {other}. Classification overrides and policies for {other} do not apply to {name}"
         ));
     }
 
+    if roles_note.is_some() {
+        match reachability.edge_that_connected() {
+            Some(_) => harden::set_up_new_roles(settings, &database, administrator).await?,
+            None => print_note(&format!("note: {}", create_roles_later_hint(&database))),
+        }
+    }
     Ok(reachability.command_outcome())
 }
 
+/// Returns the way to create the roles of a database that no edge has reached.
+pub(crate) fn create_roles_later_hint(entry: &v1::Database) -> String {
+    let name = writ_model::database_reference::qualified_name(&entry.environment, &entry.name);
+    format!(
+        "once an edge has reached {name}, create its roles with `writ databases harden {name} --apply`"
+    )
+}
+
+/// Waits until an edge serves the entry of `epoch`. Returns false if none does in time.
+pub(crate) async fn is_reached_in_time(
+    admin: &mut AdminClient,
+    entry: &v1::Database,
+    epoch: u64,
+) -> Result<bool> {
+    let reach = poll_reachability(admin, &entry.name, &entry.environment, epoch).await?;
+    Ok(reach.edge_that_connected().is_some())
+}
+
 /// Waits until an edge serves the entry of `epoch`, and fails if edges are connected but none does.
-#[cfg(feature = "edge")]
 pub(super) async fn wait_until_edge_serves(
     admin: &mut AdminClient,
     entry: &v1::Database,
@@ -195,7 +239,9 @@ impl DatabaseReachability {
     fn edge_that_connected(&self) -> Option<&str> {
         match self {
             Self::By(edge) => Some(edge),
-            Self::Not(_) | Self::Failed(..) | Self::Unknown(_) | Self::Pooler | Self::NoEdge => None,
+            Self::Not(_) | Self::Failed(..) | Self::Unknown(_) | Self::Pooler | Self::NoEdge => {
+                None
+            }
         }
     }
 
@@ -345,8 +391,9 @@ fn database_row(database: v1::Database) -> Value {
         label,
         client_certificate: _,
         roles,
-        restricted,
-        writer,
+        no_roles,
+        role_prefix,
+        role_secret: _,
         engine: _,
     } = database;
 
@@ -379,8 +426,8 @@ fn database_row(database: v1::Database) -> Value {
         "target_session_attrs": target_session_attrs,
         "label": label,
         "roles": roles,
-        "restricted_username": restricted.map(|login| login.username),
-        "writer_username": writer.map(|login| login.username),
+        "has_limited_roles": !no_roles,
+        "role_prefix": role_prefix,
         "at": address,
     })
 }
@@ -399,54 +446,20 @@ fn credential_ref_from_options(
     v1::CredentialRef { from: Some(from) }
 }
 
-/// The options that were given for the restricted role or the writer role.
-pub(super) struct LoginOptions {
-    pub(super) username: Option<String>,
-    pub(super) credential: Option<v1::CredentialRef>,
-}
-
-impl LoginOptions {
-    /// Returns the options for the restricted role, and those for the writer role.
-    pub(super) fn from_args(args: LimitedLogins) -> [Self; 2] {
-        let restricted = Self::for_role(
-            args.restricted_username,
-            args.restricted_password_file,
-            args.restricted_password_variable,
-            args.restricted_password_from,
-        );
-        let writer = Self::for_role(
-            args.writer_username,
-            args.writer_password_file,
-            args.writer_password_variable,
-            args.writer_password_from,
-        );
-        [restricted, writer]
+/// Sets the role options that were given, and leaves the entry's other ones as they are.
+pub(super) fn set_role_options(entry: &mut v1::Database, options: &RoleOptions) {
+    let RoleOptions {
+        role_prefix,
+        role_secret_file: file,
+        role_secret_variable: variable,
+        role_secret_from: source,
+    } = options;
+    if let Some(prefix) = role_prefix {
+        entry.role_prefix.clone_from(prefix);
     }
-
-    /// Combines the options of one role. The role has a credential only if a password option is
-    /// given.
-    fn for_role(
-        username: Option<String>,
-        file: Option<String>,
-        variable: Option<String>,
-        source: Option<CredentialRef>,
-    ) -> Self {
-        let has_password = file.is_some() || variable.is_some() || source.is_some();
-        let credential = has_password.then(|| credential_ref_from_options(file, variable, source));
-        Self { username, credential }
-    }
-
-    fn into_login(self, prefix: &str) -> Result<Option<v1::LimitedLogin>> {
-        match (self.username, self.credential) {
-            (None, Some(_)) => Err(Failure::usage(format!(
-                "the {prefix} role's password needs --{prefix}-username"
-            ))),
-            (username, given) => {
-                let credential =
-                    given.or_else(|| Some(credential_ref_from_options(None, None, None)));
-                Ok(username.map(|username| v1::LimitedLogin { username, credential }))
-            }
-        }
+    if file.is_some() || variable.is_some() || source.is_some() {
+        entry.role_secret =
+            Some(credential_ref_from_options(file.clone(), variable.clone(), source.clone()));
     }
 }
 
@@ -472,12 +485,8 @@ pub(crate) fn database_from_args(args: AddDatabase) -> Result<v1::Database> {
         args.files.tls_ca_file.map(|file| (writ_model::config::CA_FILE_TAG.to_owned(), file));
     let tags = user_tags.into_iter().chain(ca_file_tag).collect();
 
-    // Besides its main login, a database can have a restricted login and a writer login.
     let credential =
         credential_ref_from_options(args.password_file, args.password_variable, args.password_from);
-    let [restricted_options, writer_options] = LoginOptions::from_args(args.login);
-    let restricted = restricted_options.into_login("restricted")?;
-    let writer = writer_options.into_login("writer")?;
 
     // A limit of zero selects session pooling.
     let pool_connections_max = match args.pooling {
@@ -487,7 +496,7 @@ pub(crate) fn database_from_args(args: AddDatabase) -> Result<v1::Database> {
     let dbname = args.dbname.unwrap_or_else(|| args.name.clone());
     let port = args.port.unwrap_or(args.engine.default_port());
 
-    Ok(v1::Database {
+    let mut entry = v1::Database {
         dbname,
         name: args.name,
         environment: args.environment,
@@ -498,15 +507,18 @@ pub(crate) fn database_from_args(args: AddDatabase) -> Result<v1::Database> {
         port: port.into(),
         username: args.username,
         credential: Some(credential),
-        restricted,
-        writer,
+        no_roles: args.limited_roles.no_roles,
+        role_prefix: String::new(),
+        role_secret: None,
         tls: tls.into(),
         pool_connections_max,
         target_session_attrs: args.target_session_attrs.to_string(),
         label: args.label.to_string(),
         roles: args.roles.iter().map(ToString::to_string).collect(),
         client_certificate,
-    })
+    };
+    set_role_options(&mut entry, &args.limited_roles.options);
+    Ok(entry)
 }
 
 fn parse_tags(texts: &[String]) -> Result<BTreeMap<String, String>> {

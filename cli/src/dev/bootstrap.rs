@@ -98,10 +98,8 @@ async fn add_or_update_database(
     let wanted = match known {
         Some(known) if known.host == database.host && known.port == database.port => return Ok(()),
         Some(known) => {
-            let v1::Database { host, port, credential, restricted, writer, .. } = database;
-            let (restricted, writer) =
-                if known.roles.is_empty() { (restricted, writer) } else { (None, None) };
-            v1::Database { host, port, credential, restricted, writer, ..known }
+            let v1::Database { host, port, credential, .. } = database;
+            v1::Database { host, port, credential, ..known }
         }
         None => database,
     };

@@ -282,14 +282,21 @@ async fn start_edge(
     // The edge must first reach each database and classify its columns, that is, find the sensitive
     // ones. Every wait fails early if a server has exited.
     let mut check_alive = || planes.check_running(dir);
-    wait_until_classified(admin, &startups, database_names, &mut check_alive).await?;
+    wait_until_classified(admin, &startups, database_names.clone(), &mut check_alive).await?;
 
     // Once the edge has applied the newest configuration, finish each database's setup.
     let check_epoch = || ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge);
     poll_until("the edge", &mut check_alive, check_epoch).await?;
-    for startup in &startups {
+    let entries = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
+    for (startup, name) in startups.iter().zip(&database_names) {
         poll_until("the edge", &mut check_alive, || startup.check_serves_clients()).await?;
-        startup.finish().await?;
+
+        // An administrator may have added the database again without roles.
+        let has_roles =
+            |it: &v1::Database| it.name == *name && it.environment == ENVIRONMENT && !it.no_roles;
+        if entries.iter().any(has_roles) {
+            startup.set_up_roles().await?;
+        }
     }
     Ok(())
 }

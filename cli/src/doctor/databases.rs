@@ -1,15 +1,22 @@
 //! The checks that query each database through an edge, as the caller. The lake records them.
 
-use writ_model::config::{BEHIND_POOLER_REASON, LoginKind};
+use std::collections::BTreeSet;
+
+use writ_decision::limited_roles::{RoleAction, RoleProblem, RoleReport, RoleRequest};
+use writ_model::config::{BEHIND_POOLER_REASON, DatabaseEngine};
 use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
 
 use super::Report;
-use crate::engines::doctor::ROLE_CHECK;
+use crate::doctor_report::Severity;
+use crate::engines::doctor::{ROLE_CHECK, abbreviate_list};
+use crate::role_client::ask_edge;
 use crate::settings::ClientSettings;
 use crate::{client, engines};
 
 const REACHABILITY_CHECK: &str = "databases";
+const LIMITED_ROLES_CHECK: &str = "limited roles";
+const BARRIERS_CHECK: &str = "barriers";
 
 /// Lists the unprotected environments.
 pub(super) fn check_environments_protected(report: &mut Report, environments: &[v1::Environment]) {
@@ -67,7 +74,14 @@ pub(super) async fn check_reachability_and_roles(
 
     // The role checks are reported as passed only if no database was skipped.
     if checked_count == databases.len() {
-        pass_role_checks(report, databases);
+        report.pass_if_no_findings(
+            ROLE_CHECK,
+            "can read every table, and has no dangerous attribute",
+        );
+        report.pass_if_no_findings(
+            LIMITED_ROLES_CHECK,
+            "have the privileges that their sessions need, and no others",
+        );
     }
 }
 
@@ -79,30 +93,62 @@ async fn check_roles(
     edge: &str,
 ) -> crate::failure::Result<()> {
     let checker = engines::commands_for(client::engine_of(database)?).doctor;
-    checker.check_database(report, settings, database, edge).await
+    checker.check_database(report, settings, database, edge).await?;
+
+    let name = qualified_name(&database.environment, &database.name);
+    let request = RoleRequest::new(RoleAction::Check);
+    let roles = ask_edge(settings, &name, Some(edge), &request).await??;
+    if !roles.main_login_problems.is_empty() {
+        let fix = format!(
+            "Give {} all privileges on your own databases, and none on the server.",
+            database.username
+        );
+        report.warn(ROLE_CHECK, describe_problems(&name, &roles.main_login_problems), fix);
+    }
+
+    // A database that maps principals to its own roles needs no others.
+    let harden = format!("writ databases harden {name}");
+    if database.no_roles {
+        if database.roles.is_empty() {
+            let message = format!("{name} has none, so the edge is the only barrier");
+            report.warn(LIMITED_ROLES_CHECK, message, format!("Create them: `{harden} --apply`."));
+        }
+        return Ok(());
+    }
+
+    if !roles.problems.is_empty() {
+        let fix = format!(
+            "`{harden} --check` lists all of them. --apply creates missing roles, and resets their grants."
+        );
+        report.fail(LIMITED_ROLES_CHECK, describe_problems(&name, &roles.problems), fix);
+    }
+    let barriers = describe_barriers(&name, client::engine_of(database)?, &roles);
+    report.add(Severity::Ok, BARRIERS_CHECK, barriers, "");
+    Ok(())
 }
 
-/// Passes each role check that has no findings. The summaries describe column privileges, so they
-/// are left out if no database's engine has those.
-fn pass_role_checks(report: &mut Report, databases: &[v1::Database]) {
-    let has_column_privileges = |database: &v1::Database| {
-        client::engine_of(database).is_ok_and(|engine| engine.properties().has_column_privileges)
-    };
-    if !databases.iter().any(has_column_privileges) {
-        return;
+fn describe_problems(database: &str, problems: &[RoleProblem]) -> String {
+    let describe = |it: &RoleProblem| format!("{}, {}: {}", it.role, it.object, it.description);
+    let descriptions: Vec<String> = problems.iter().map(describe).collect();
+    format!("{database}: {}", abbreviate_list(&descriptions, "; "))
+}
+
+/// Says which masks the server enforces besides the edge.
+fn describe_barriers(database: &str, engine: DatabaseEngine, roles: &RoleReport) -> String {
+    let engine = engine.properties();
+    if !engine.has_column_privileges {
+        return format!(
+            "{database}: only the edge enforces masks, and {} refuses DDL to sessions that have them",
+            engine.label
+        );
     }
 
-    let role_checks = [
-        (ROLE_CHECK, "can read every table, and has no dangerous attribute"),
-        (LoginKind::Restricted.as_str(), "can read the unmasked columns and nothing else"),
-        (
-            LoginKind::Writer.as_str(),
-            "can change rows, but cannot read masked columns or change tables",
-        ),
-    ];
-    for (check, summary) in role_checks {
-        report.pass_if_no_findings(check, summary);
+    let mut exceptions = BTreeSet::from(["sessions on the main login".to_owned()]);
+    for role in roles.roles.iter().filter(|role| !role.reads_masked.is_empty()) {
+        exceptions.insert(format!("{} ({})", role.reads_masked, role.needed_by));
     }
+    let exceptions = abbreviate_list(&Vec::from_iter(exceptions), "; ");
+    format!("{database}: the edge and {} both enforce masks, except for {exceptions}", engine.label)
 }
 
 /// Reports the edges that have not reached `database`, and returns the address of one that has.

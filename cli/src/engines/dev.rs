@@ -81,8 +81,8 @@ pub(crate) trait EdgeStartup {
     /// Succeeds if clients can use the database. The edge has applied the newest configuration by now.
     async fn check_serves_clients(&self) -> Result<()>;
 
-    /// Runs the part of the setup that needs the edge.
-    async fn finish(&self) -> Result<()>;
+    /// Sets up the limited roles of the sample database. An external database is not changed.
+    async fn set_up_roles(&self) -> Result<()>;
 }
 
 /// A port on which the edge accepts database clients.

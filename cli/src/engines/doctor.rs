@@ -28,7 +28,7 @@ pub(crate) trait DatabaseChecker: Sync {
 }
 
 /// Lists the first few items, and counts the rest.
-pub(super) fn abbreviate_list(items: &[String], separator: &str) -> String {
+pub(crate) fn abbreviate_list(items: &[String], separator: &str) -> String {
     let named =
         items.iter().take(LISTED_ITEMS_MAX).map(String::as_str).collect::<Vec<_>>().join(separator);
     match items.len().saturating_sub(LISTED_ITEMS_MAX) {

@@ -8,7 +8,6 @@ pub(crate) mod connect;
 #[cfg(feature = "server")]
 pub(crate) mod dev;
 pub(crate) mod doctor;
-pub(crate) mod harden;
 mod mysql;
 mod postgres;
 pub(crate) mod queries;
@@ -22,7 +21,6 @@ pub(crate) struct EngineCommands {
     #[cfg(feature = "server")]
     pub(crate) dev: &'static dyn dev::DevDatabase,
     pub(crate) doctor: &'static dyn doctor::DatabaseChecker,
-    pub(crate) harden: &'static dyn harden::RoleHardener,
     pub(crate) queries: &'static dyn queries::EdgeQueries,
 }
 

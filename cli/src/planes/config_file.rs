@@ -51,24 +51,6 @@ impl ConfigFile for EdgeFile {
     const NAME: &'static str = "edge";
 }
 
-/// The two options of `edge.toml` that `writ databases harden --apply` reads.
-#[cfg(feature = "edge")]
-#[derive(Default, serde::Deserialize)]
-#[serde(default)]
-pub(crate) struct CredentialLists {
-    pub(crate) credential_sources: Vec<String>,
-    pub(crate) credential_hosts: Vec<String>,
-}
-
-#[cfg(feature = "edge")]
-impl ConfigFile for CredentialLists {
-    const NAME: &'static str = EdgeFile::NAME;
-
-    fn options() -> Vec<&'static str> {
-        EdgeFile::options()
-    }
-}
-
 impl ConfigFile for LakeFile {
     const NAME: &'static str = "lake";
 }

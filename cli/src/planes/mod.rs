@@ -23,8 +23,6 @@ mod sd_notify;
 mod startup;
 mod workload;
 
-#[cfg(feature = "edge")]
-pub(crate) use config_file::CredentialLists;
 pub(crate) use config_file::{load, load_given_or_default_path};
 pub(crate) use http_options::is_tls_or_loopback;
 pub(crate) use options::{

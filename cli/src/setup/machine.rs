@@ -1,19 +1,18 @@
 //! The changes that setting up makes to this machine. They are undone unless the setup finishes.
 
 use std::fs::{self, Permissions};
-use std::io::{self, ErrorKind, IsTerminal};
+use std::io::{self, ErrorKind};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use writ_node::directory::{DirectoryKind, FORMAT_FILE, check_format, ensure_format};
 
 use super::configs::NewConfig;
 use super::layout::{self, FREE_BYTES_MIN};
 use crate::args::{MachineArgs, Plane};
-use crate::commands::auth::read_secret_from_stdin;
+use crate::commands::auth::read_without_echo;
 use crate::failure::{Failure, Result};
 use crate::output::print_note;
 
@@ -234,21 +233,4 @@ fn try_systemctl(arguments: &[&str]) -> bool {
     command.args(arguments).stdout(Stdio::null()).stderr(Stdio::null());
     Path::new("/run/systemd/system").exists()
         && command.status().is_ok_and(|status| status.success())
-}
-
-/// Reads a line from standard input. A terminal does not show it.
-fn read_without_echo(what: &str) -> Result<String> {
-    let input = io::stdin();
-    if !input.is_terminal() {
-        return read_secret_from_stdin(what);
-    }
-    let Ok(visible) = tcgetattr(&input) else {
-        return read_secret_from_stdin(what);
-    };
-    let mut hidden = visible.clone();
-    hidden.local_modes = (hidden.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
-    let _ = tcsetattr(&input, OptionalActions::Now, &hidden);
-    let line = read_secret_from_stdin(what);
-    let _ = tcsetattr(&input, OptionalActions::Now, &visible);
-    line
 }

@@ -200,6 +200,7 @@ async fn populate_edge(
         .await?;
 
     let database = v1::Database {
+        no_roles: true,
         name: "shop".into(),
         environment: "prod".into(),
         engine: "postgresql".into(),

@@ -143,8 +143,9 @@ pub(crate) fn redacted_database(database: &Database) -> v1::Database {
         label: _,
         client_certificate: _,
         roles: _,
-        restricted: _,
-        writer: _,
+        no_roles,
+        role_prefix: _,
+        role_secret: _,
         engine,
     } = database.into();
 
@@ -155,6 +156,7 @@ pub(crate) fn redacted_database(database: &Database) -> v1::Database {
         tags,
         pool_connections_max,
         target_session_attrs,
+        no_roles,
         engine,
         ..v1::Database::default()
     }

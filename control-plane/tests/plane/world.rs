@@ -351,8 +351,9 @@ pub(crate) fn database(name: &str) -> v1::Database {
         label: String::new(),
         client_certificate: None,
         roles: Vec::new(),
-        restricted: None,
-        writer: None,
+        no_roles: true,
+        role_prefix: String::new(),
+        role_secret: None,
     }
 }
 

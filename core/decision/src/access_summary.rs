@@ -113,9 +113,7 @@ fn column_view<'a>(
     let (sees, reason) = match (&read.verdict, mask) {
         (Verdict::Deny(denial), _) => ("nothing", denial.reason.clone()),
         (Verdict::Hold(terms), _) => ("what is approved", terms.reason.clone()),
-        (Verdict::Allow, Some(mask)) => {
-            (describe_mask(mask), mask_caveat(describe_mask(mask)).unwrap_or_default().to_owned())
-        }
+        (Verdict::Allow, Some(mask)) => (describe_mask(mask), String::new()),
         (Verdict::Allow, None) => (UNMASKED_LABEL, String::new()),
     };
     let is_masked = mask.is_some() && !matches!(read.verdict, Verdict::Deny(_));
@@ -169,17 +167,14 @@ pub fn permission_for(
     })
 }
 
-/// Returns the exception to a description from [`describe_mask`]. Only an edge knows which login a session gets.
-#[must_use]
-pub fn mask_caveat(shown: &str) -> Option<&'static str> {
-    (![REDACTED_LABEL, NULL].contains(&shown))
-        .then_some("a constant under the restricted role or the writer role")
-}
-
 /// Describes what a mask shows.
 #[must_use]
 pub fn describe_mask(mask: &ColumnMask) -> &'static str {
-    match mask.kind {
+    describe_mask_kind(&mask.kind)
+}
+
+pub(crate) fn describe_mask_kind(kind: &MaskKind) -> &'static str {
+    match kind {
         MaskKind::Redact => REDACTED_LABEL,
         MaskKind::Null => NULL,
         MaskKind::Partial(_) => "a part",

@@ -31,9 +31,9 @@ pub fn may_read_catalog(actor: &Actor) -> bool {
     is_whole_chain_in(actor, &["admins", "dba"])
 }
 
-/// Returns true if `actor` may ask an edge for the privileges of its database accounts.
+/// Returns true if `actor` may have an edge set up a database's roles, or print the SQL for that.
 #[must_use]
-pub fn may_read_account_report(actor: &Actor) -> bool {
+pub fn may_set_up_roles(actor: &Actor) -> bool {
     is_whole_chain_in(actor, &["admins"])
 }
 
@@ -116,8 +116,7 @@ impl From<DatabaseProfile> for SimulatedDatabase {
             session_attrs: Default::default(),
             label: Default::default(),
             client_certificate: None,
-            restricted: None,
-            writer: None,
+            limited_roles: None,
         };
         Self { entry, is_protected: protected }
     }

@@ -15,8 +15,7 @@ const CONNECTION_FIELDS: &[&str] = &[
     "label",
     "client_certificate",
     "roles",
-    "restricted",
-    "writer",
+    "limited_roles",
 ];
 /// Event fields that are always removed because they would help an attacker.
 const ALWAYS_REDACTED_FIELDS: &[(&str, &str, &[&str])] =

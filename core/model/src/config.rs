@@ -13,6 +13,8 @@ use crate::ids::{
     ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, GroupName, PrincipalId, Tag,
 };
 use crate::label::LabelMode;
+pub use crate::limited_role::LoginKind;
+use crate::limited_role::RoleSettings;
 use crate::login::ConsoleFeatures;
 use crate::login::LoginOptions;
 use crate::password::{KEY_BYTES, PasswordVerifiers};
@@ -113,70 +115,11 @@ pub struct Database {
     /// Rules that map principals to database roles. If empty, all principals use the edge's login
     /// role.
     pub roles: Vec<RoleRule>,
-    /// The login for read-only sessions that may see no sensitive column. If `None`, they use the
-    /// main login.
+    /// The settings of the roles that sessions with masks use. If `None`, they use the main login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restricted: Option<Box<LimitedLogin>>,
-    /// The login for other sessions that may see no sensitive column, and that need an approval for
-    /// permanent DDL. If `None`, they use the main login.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub writer: Option<Box<LimitedLogin>>,
+    pub limited_roles: Option<Box<RoleSettings>>,
     /// The engine.
     pub engine: DatabaseEngine,
-}
-
-/// A database role that owns nothing and cannot read masked columns. `writ databases harden` creates it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LimitedLogin {
-    /// The role's name.
-    pub username: String,
-    /// The location of its password.
-    pub credential: CredentialRef,
-}
-
-/// One of the logins that the edge has for a database (E9).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum LoginKind {
-    /// The login that can do everything. Only the edge limits its sessions.
-    Main,
-    /// Reads unmasked columns, changes rows and creates temporary tables.
-    Writer,
-    /// Reads unmasked columns.
-    Restricted,
-}
-
-impl LoginKind {
-    /// The logins whose privileges PostgreSQL limits.
-    pub const LIMITED: [Self; 2] = [Self::Restricted, Self::Writer];
-
-    /// Returns the name used in messages, such as `writer role`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Main => "main login",
-            Self::Writer => "writer role",
-            Self::Restricted => "restricted role",
-        }
-    }
-}
-
-impl Database {
-    /// Returns the role and credential of a limited login, if the database has it.
-    #[must_use]
-    pub fn limited_login(&self, kind: LoginKind) -> Option<&LimitedLogin> {
-        match kind {
-            LoginKind::Main => None,
-            LoginKind::Writer => self.writer.as_deref(),
-            LoginKind::Restricted => self.restricted.as_deref(),
-        }
-    }
-
-    /// Returns this entry with `login` as its only login.
-    #[must_use]
-    pub fn with_login(&self, login: &LimitedLogin) -> Self {
-        let LimitedLogin { username, credential } = login.clone();
-        Self { username, credential, restricted: None, writer: None, ..self.clone() }
-    }
 }
 
 /// The origin of a classification.

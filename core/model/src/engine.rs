@@ -30,16 +30,16 @@ pub struct EngineProperties {
     pub default_port: u16,
     /// The text before and after a quoted identifier. It is doubled inside one.
     pub identifier_quote: &'static str,
+    /// The length of the longest name of a role or an account, in bytes.
+    pub role_name_bytes_max: usize,
     /// The schema that statement facts give to its built-in functions.
     pub built_in_schema: &'static str,
     /// The schemas of the system catalogs that a [`crate::Catalog`] lists.
     pub catalog_schemas: &'static [&'static str],
     /// The built-in functions that are not trusted, but only signal the server and return no data.
     pub signaling_functions: &'static [&'static str],
-    /// The schemas and names of the system tables whose rows hold values that the server sampled from other tables.
-    pub sample_tables: &'static [(&'static str, &'static str)],
-    /// Returns true if a column of another system table holds such values. Takes the schema, the table and the column.
-    pub is_sample_column: fn(&str, &str, &str) -> bool,
+    /// The places where the server keeps values that it sampled from tables.
+    pub samples: SampleLocations,
     /// The application names of its dump tools.
     pub dump_tools: &'static [&'static str],
     /// True if its clients use the edge's main port, which `WRIT_EDGE` names. Otherwise, an operator must add a port.
@@ -62,17 +62,26 @@ pub struct EngineProperties {
     pub has_session_census: bool,
 }
 
+/// The system tables and columns that hold values which a server sampled from other tables.
+#[derive(Debug)]
+pub struct SampleLocations {
+    /// The schemas and names of the tables whose rows hold such values.
+    pub tables: &'static [(&'static str, &'static str)],
+    /// Returns true if a column of another system table holds such values. Takes the schema, the table and the column.
+    pub is_column: fn(&str, &str, &str) -> bool,
+}
+
 const POSTGRESQL: EngineProperties = EngineProperties {
     name: "postgresql",
     label: "PostgreSQL",
     url_schemes: &["postgresql", "postgres"],
     default_port: 5432,
     identifier_quote: "\"",
+    role_name_bytes_max: 63,
     built_in_schema: "pg_catalog",
     catalog_schemas: &["pg_catalog", "information_schema"],
     signaling_functions: &["pg_cancel_backend", "pg_terminate_backend", "pg_reload_conf"],
-    sample_tables: &[],
-    is_sample_column: is_postgresql_sample_column,
+    samples: SampleLocations { tables: &[], is_column: is_postgresql_sample_column },
     dump_tools: &["pg_dump", "pg_dumpall"],
     uses_main_port: true,
     has_replicas: true,
@@ -110,11 +119,14 @@ const MYSQL: EngineProperties = EngineProperties {
     url_schemes: &["mysql", "mariadb"],
     default_port: 3306,
     identifier_quote: "`",
+    role_name_bytes_max: 32,
     built_in_schema: MYSQL_BUILT_IN_SCHEMA,
     catalog_schemas: &["information_schema"],
     signaling_functions: &[],
-    sample_tables: &[("information_schema", "column_statistics"), ("mysql", "column_stats")],
-    is_sample_column: |_, _, _| false,
+    samples: SampleLocations {
+        tables: &[("information_schema", "column_statistics"), ("mysql", "column_stats")],
+        is_column: |_, _, _| false,
+    },
     dump_tools: &["mysqldump", "mariadb-dump"],
     uses_main_port: false,
     has_replicas: false,

@@ -19,6 +19,7 @@ pub mod facts;
 pub mod ids;
 pub mod implicit_code;
 pub mod label;
+pub mod limited_role;
 pub mod limits;
 pub mod lineage;
 pub mod login;

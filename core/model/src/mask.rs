@@ -57,7 +57,7 @@ pub struct ColumnMasks {
     hides_activity: bool,
     /// True if policy explicitly permits server activity statistics.
     shows_activity: bool,
-    /// Whether the session connects as the database's restricted role or writer role.
+    /// True if the session connects as a limited role.
     is_restricted: bool,
 }
 
@@ -142,10 +142,13 @@ impl ColumnMasks {
         self.shows_activity
     }
 
-    /// Turns these into the masks of a session that connects as the restricted role or the writer role. Neither can read a
-    /// masked column, so every mask becomes a constant, and no column can be matched.
-    pub fn restrict_to_limited_role(&mut self) {
+    /// Notes that the session connects as a limited role, which has no privilege on a view that reads a masked column.
+    pub fn mark_for_limited_role(&mut self) {
         self.is_restricted = true;
+    }
+
+    /// Makes every mask a constant, and lets no column be matched, so that no statement reads a masked column.
+    pub fn replace_with_constants(&mut self) {
         self.matched.clear();
         let relations = self.by_relation.values_mut().flat_map(BTreeMap::values_mut);
         for mask in relations.flat_map(BTreeMap::values_mut) {
@@ -155,7 +158,7 @@ impl ColumnMasks {
         }
     }
 
-    /// Whether [`Self::restrict_to_limited_role`] was called.
+    /// Whether [`Self::mark_for_limited_role`] was called.
     #[must_use]
     pub fn is_for_limited_role(&self) -> bool {
         self.is_restricted

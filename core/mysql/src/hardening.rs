@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use writ_decision::limited_roles::RoleProblem;
 use writ_decision::logins::has_owner_only_kind;
 use writ_model::config::LoginKind;
 use writ_model::{StatementFacts, StatementKind};
@@ -21,28 +21,6 @@ const DANGEROUS_PRIVILEGES: [&str; 4] =
     ["ALL PRIVILEGES", "FILE", "SUPER", "SYSTEM_VARIABLES_ADMIN"];
 /// Without these, `information_schema` hides a table's triggers and a view's query from the edge.
 const CATALOG_PRIVILEGES: [&str; 2] = ["TRIGGER", "SHOW VIEW"];
-
-/// Something that is wrong with an account.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccountProblem {
-    /// The account's name.
-    pub account: String,
-    /// The object of the privilege, such as `*.*`.
-    pub object: String,
-    /// What is wrong.
-    pub description: String,
-}
-
-/// The state of a database's accounts, as an edge finds it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccountReport {
-    /// Each database that the main login can use, as the object of a `GRANT`.
-    pub objects: Vec<String>,
-    /// The problems of the main login.
-    pub main: Vec<AccountProblem>,
-    /// The problems of the limited accounts.
-    pub limited: Vec<AccountProblem>,
-}
 
 /// Returns a database as the object of a `GRANT`. Its name is a pattern there, unless the server has partial revokes.
 #[must_use]
@@ -102,8 +80,9 @@ impl<'a> AccountGrants<'a> {
         }
     }
 
-    fn problem(&self, object: &str, description: String) -> AccountProblem {
-        AccountProblem { account: self.account.to_owned(), object: object.to_owned(), description }
+    fn problem(&self, object: &str, description: String) -> RoleProblem {
+        let role = self.account.to_owned();
+        RoleProblem { role, kind: "privileges".to_owned(), object: object.to_owned(), description }
     }
 
     /// Compares an account's grants with the privileges that its `kind` allows, and returns a
@@ -112,7 +91,7 @@ impl<'a> AccountGrants<'a> {
     /// The account is meant to use rows only, so the edge proxy does not use one that has any
     /// problem.
     #[must_use]
-    pub fn excess_privileges(&self, kind: LoginKind) -> Vec<AccountProblem> {
+    pub fn excess_privileges(&self, kind: LoginKind) -> Vec<RoleProblem> {
         let allowed = allowed_privileges(kind);
         let mut problems = Vec::new();
 
@@ -153,7 +132,7 @@ impl<'a> AccountGrants<'a> {
 
     /// Returns the privileges that a limited account lacks on these results of [`grant_object`].
     #[must_use]
-    pub fn missing_privileges(&self, kind: LoginKind, objects: &[String]) -> Vec<AccountProblem> {
+    pub fn missing_privileges(&self, kind: LoginKind, objects: &[String]) -> Vec<RoleProblem> {
         let of_object = |object: &String| {
             let plain = object.replace('\\', "");
             let lines = || {
@@ -169,9 +148,15 @@ impl<'a> AccountGrants<'a> {
         objects.iter().filter_map(of_object).collect()
     }
 
+    /// Returns true if the account may create others.
+    #[must_use]
+    pub fn may_create_accounts(&self) -> bool {
+        self.lines.iter().any(|it| it.object == Some("*.*") && it.has("CREATE USER"))
+    }
+
     /// Returns the problems of the main login.
     #[must_use]
-    pub fn main_login_problems(&self) -> Vec<AccountProblem> {
+    pub fn main_login_problems(&self) -> Vec<RoleProblem> {
         let of_server =
             self.lines.iter().filter(|it| it.object == Some("*.*")).flat_map(|it| &it.privileges);
         let dangerous: BTreeSet<&str> =

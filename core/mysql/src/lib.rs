@@ -68,19 +68,16 @@ pub struct KillStatement {
 pub enum EdgeCall {
     /// Returns the server's definitions.
     CatalogSnapshot,
-    /// Returns the problems with the privileges of the edge's accounts.
-    AccountReport,
     /// Returns the kind and the name of the session's account.
     SessionLogin,
 }
 
 impl EdgeCall {
-    const ALL: [Self; 3] = [Self::CatalogSnapshot, Self::AccountReport, Self::SessionLogin];
+    const ALL: [Self; 2] = [Self::CatalogSnapshot, Self::SessionLogin];
 
     fn name(self) -> &'static str {
         match self {
             Self::CatalogSnapshot => "catalog_snapshot",
-            Self::AccountReport => "account_report",
             Self::SessionLogin => "session_login",
         }
     }

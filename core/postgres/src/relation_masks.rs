@@ -39,8 +39,8 @@ pub fn relations_sharing_rows<'a>(
     names::scope::relatives_sharing_rows(catalog, relation, false)
 }
 
-/// Returns the columns of a table or materialized view that a role may read without seeing masked
-/// data, with the system columns that the rewrite passes through.
+/// Returns the columns of a table or materialized view that sessions with `masks` see, match or compute a mask from,
+/// with the system columns that the rewrite passes through.
 #[must_use]
 pub fn readable_columns(
     catalog: &Catalog,
@@ -55,7 +55,11 @@ pub fn readable_columns(
     let masked = relation_masks(catalog, masks, relation);
     let mut readable = Vec::new();
     for column in &relation.columns {
-        if !masked.contains_key(&column.name) {
+        let is_needed = masked.get(&column.name).is_none_or(|mask| {
+            !mask_sql::mask_expressions::is_constant(mask)
+                || mask_sql::mask::may_match_column(catalog, masks, relation, &column.name, false)
+        });
+        if is_needed {
             readable.push(column.name.clone());
         }
     }

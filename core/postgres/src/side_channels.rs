@@ -173,9 +173,10 @@ pub(crate) fn masks_for_estimates(
         }
     }
 
-    // A limited role has no privilege on masked columns, so its masks never mention them.
+    // With these masks, the rewritten statement mentions no masked column, even through a view.
     let mut constant_masks = masks.clone();
-    constant_masks.restrict_to_limited_role();
+    constant_masks.replace_with_constants();
+    constant_masks.mark_for_limited_role();
     Some(constant_masks)
 }
 

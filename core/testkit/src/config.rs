@@ -38,7 +38,6 @@ pub fn shop() -> Database {
         label: writ_model::label::LabelMode::None,
         client_certificate: None,
         roles: Vec::new(),
-        restricted: None,
-        writer: None,
+        limited_roles: None,
     }
 }

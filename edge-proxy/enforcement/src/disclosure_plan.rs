@@ -307,10 +307,10 @@ fn reads_samples(read: &RelationUse, masks: &ColumnMasks) -> bool {
 
     DatabaseEngine::all_properties().any(|engine| {
         let is_readable_sample = |column: &String| {
-            (engine.is_sample_column)(schema, name, column)
+            (engine.samples.is_column)(schema, name, column)
                 && !is_masked(masks, schema, name, column)
         };
-        engine.sample_tables.contains(&(schema, name)) || columns.iter().any(is_readable_sample)
+        engine.samples.tables.contains(&(schema, name)) || columns.iter().any(is_readable_sample)
     })
 }
 

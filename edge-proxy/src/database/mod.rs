@@ -7,7 +7,7 @@ pub mod ddl_tracker;
 pub(crate) mod deployment;
 pub mod override_bindings;
 pub mod registry;
-pub mod role_setup;
+pub(crate) mod role_setup;
 pub(crate) mod sample;
 pub(crate) mod sampler_task;
 pub(crate) mod table_growth;

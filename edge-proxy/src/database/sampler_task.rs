@@ -188,8 +188,7 @@ impl<C: SampleConnection> TableSamplerTask<C> {
         let mut upstream = match self.connection.take() {
             Some(upstream) => upstream,
             None => {
-                let target =
-                    ConnectTarget { database: &self.database, credentials: &self.credentials };
+                let target = ConnectTarget::new(&self.database, &self.credentials);
                 C::open(target).await?
             }
         };

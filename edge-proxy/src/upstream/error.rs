@@ -94,7 +94,7 @@ pub enum ConnectError {
 
 impl ConnectError {
     /// Returns true if a different password or certificate might succeed.
-    pub(super) fn is_credential_rejection(&self) -> bool {
+    pub(crate) fn is_credential_rejection(&self) -> bool {
         matches!(self, Self::AuthenticationRefused { is_rejected: true, .. })
     }
 }

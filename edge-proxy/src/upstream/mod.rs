@@ -20,6 +20,7 @@ pub(crate) use credential::UNRESTRICTED_SOURCES;
 pub use credential::vault::{VaultAddressError, VaultClient, VaultConfig};
 pub use credential::{
     ConnectTarget, CredentialAllowList, CredentialSources, CredentialsConfig, HostPatternError,
+    PasswordSource,
 };
 pub(crate) use credential::{UsedCredentials, read_password};
 pub use error::{ConnectError, ServerError};

@@ -56,7 +56,7 @@ async fn build_client_config(
     target: ConnectTarget<'_>,
     used: Option<&mut UsedCredentials>,
 ) -> Result<ClientConfig, String> {
-    let ConnectTarget { database, credentials } = target;
+    let ConnectTarget { database, credentials, .. } = target;
     let mut provider = aws_lc_rs::default_provider();
     provider.kx_groups.push(&super::p521::P521Group);
     let provider = Arc::new(provider);

@@ -139,8 +139,6 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-edge-mysql",
             "writ-model",
             "writ-policy",
-            "writ-postgres",
-            "writ-mysql",
             "writ-decision",
             "writ-engines",
             "writ-audit",

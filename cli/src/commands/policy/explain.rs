@@ -163,11 +163,7 @@ fn print_explanation(settings: &ClientSettings, explained: &ExplainedStatement) 
     if settings.format == crate::output::OutputFormat::Table {
         let mut lines = Vec::new();
         for (column, mask) in &explained.masked {
-            let line = match access_summary::mask_caveat(mask) {
-                Some(caveat) => format!("{column}: {mask} ({caveat})"),
-                None => format!("{column}: {mask}"),
-            };
-            lines.push(line);
+            lines.push(format!("{column}: {mask}"));
         }
         value["masks"] = json!(lines.join("\n"));
     }

@@ -1,12 +1,15 @@
 //! `writ policy plan`: replays recorded statements under a proposed policy.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use writ_decision::limited_roles::{RoleAction, RoleRequest};
 use writ_decision::replay::traffic::TrafficReplayer;
 use writ_lake_client::traffic::TrafficScope;
 use writ_model::DurationMs;
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::config::{PolicyFile, policy_digest};
+use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
 
 use super::report::PlanReport;
@@ -15,6 +18,7 @@ use crate::args::{LakeAddress, PlanArgs, PlanFormat};
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::print_note;
+use crate::role_client::ask_edge;
 use crate::settings::ClientSettings;
 
 /// The period that the plan in an approval request covers.
@@ -26,14 +30,60 @@ pub(super) async fn run(settings: &ClientSettings, arguments: &PlanArgs) -> Resu
         Some(id) => fetch_proposed_files(settings, id).await?,
         None => files::read(&arguments.paths)?,
     };
-    let report =
+    let mut report =
         replay_traffic(settings, &arguments.lake, &files, DurationMs(arguments.since)).await?;
+    report.warnings.extend(find_missing_roles(settings, &files).await?);
     report.print(settings.format, arguments.format);
     Ok(if report.widens_access() || report.replayed_count() == 0 {
         CommandOutcome::No
     } else {
         CommandOutcome::Done
     })
+}
+
+/// Returns a warning for each database that would refuse sessions under the policy in `files`, because it lacks a role
+/// that its edges may not create.
+async fn find_missing_roles(
+    settings: &ClientSettings,
+    files: &[PolicyFile],
+) -> Result<Vec<String>> {
+    let reply = client::connect(settings).await?.list_databases(v1::Empty {}).await?;
+    let request =
+        RoleRequest { proposed_policy: Some(files.to_vec()), ..RoleRequest::new(RoleAction::Plan) };
+
+    // Only administrators see a database's prefix. An engine without column privileges has the same roles under any policy.
+    let mut warnings = Vec::new();
+    for entry in reply.into_inner().databases {
+        if entry.role_prefix.is_empty()
+            || !client::engine_of(&entry)?.properties().has_column_privileges
+        {
+            continue;
+        }
+
+        let name = qualified_name(&entry.environment, &entry.name);
+        let roles = match ask_edge(settings, &name, None, &request).await {
+            Ok(Ok(report)) if report.may_create_roles => continue,
+            Ok(Ok(report)) => report.roles,
+            Ok(Err(error)) => {
+                warnings.push(format!("{name}: {error}"));
+                continue;
+            }
+            Err(failure) => {
+                warnings.push(format!("the roles of {name} were not checked: {failure}"));
+                continue;
+            }
+        };
+
+        let missing = roles.iter().filter(|role| !role.exists && !role.needed_by.is_empty());
+        let refused: BTreeSet<&str> = missing.map(|role| role.needed_by.as_str()).collect();
+        if !refused.is_empty() {
+            warnings.push(format!(
+                "{name} has no role for {}, and refuses those sessions. After you apply the policy, run `writ databases harden {name} --apply`",
+                Vec::from_iter(refused).join(", ")
+            ));
+        }
+    }
+    Ok(warnings)
 }
 
 /// Returns the files that an approval request proposes.

@@ -5,7 +5,6 @@ mod connect;
 #[cfg(feature = "server")]
 mod dev;
 mod doctor;
-mod harden;
 mod packets;
 mod queries;
 
@@ -19,6 +18,5 @@ pub(super) static COMMANDS: EngineCommands = EngineCommands {
     #[cfg(feature = "server")]
     dev: &MysqlEngine,
     doctor: &MysqlEngine,
-    harden: &MysqlEngine,
     queries: &MysqlEngine,
 };

@@ -1,12 +1,10 @@
 //! The checks of a PostgreSQL database's roles.
 
 use tokio_postgres::Client;
-use writ_model::config::LoginKind;
 use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
 
 use super::PostgresEngine;
-use super::harden::RoleState;
 use super::queries::open_session;
 use crate::doctor_report::{Report, Severity};
 use crate::engines::doctor::{DatabaseChecker, ROLE_CHECK, abbreviate_list};
@@ -15,7 +13,9 @@ use crate::pg_client;
 use crate::settings::ClientSettings;
 
 /// The attributes of the edge's login role that let a statement escape PostgreSQL's own checks.
-const ROLE_ATTRIBUTES_QUERY: &str = "SELECT rolsuper, rolcreaterole, rolreplication, rolbypassrls FROM pg_roles WHERE rolname = session_user";
+/// Since PostgreSQL 16, CREATEROLE gives power only over the roles that it creates.
+const ROLE_ATTRIBUTES_QUERY: &str = "SELECT rolsuper, rolcreaterole AND current_setting('server_version_num')::int < 160000, \
+    rolreplication, rolbypassrls FROM pg_roles WHERE rolname = session_user";
 /// The tables that the role cannot read, and so cannot sample for classification.
 const UNREADABLE_TABLES_QUERY: &str = "\
     SELECT n.nspname || '.' || c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
@@ -24,11 +24,7 @@ const UNREADABLE_TABLES_QUERY: &str = "\
 
 #[tonic::async_trait(?Send)]
 impl DatabaseChecker for PostgresEngine {
-    /// Checks the privileges of the roles with which `edge` (a Writ proxy) logs in to a PostgreSQL
-    /// database, and adds the findings to `report`.
-    ///
-    /// Besides the main role, a database should have two limited roles that cannot read masked
-    /// columns.
+    /// Checks the attributes and the privileges of the main login.
     async fn check_database(
         &self,
         report: &mut Report,
@@ -38,27 +34,7 @@ impl DatabaseChecker for PostgresEngine {
     ) -> Result<()> {
         let name = qualified_name(&database.environment, &database.name);
         let session = open_session(settings, edge, &name).await?;
-        check_login_role_privileges(report, &session, &name, &database.username).await?;
-
-        let limited_logins =
-            [(LoginKind::Restricted, &database.restricted), (LoginKind::Writer, &database.writer)];
-        for (kind, login) in limited_logins {
-            if let Some(login) = login {
-                check_limited_role(report, &session, &name, kind, &login.username).await?;
-                continue;
-            }
-
-            // A missing login is not reported if the database maps principals to its own roles.
-            if database.roles.is_empty() {
-                let message = format!("{name} has none, so the edge is the only barrier");
-                let fix = format!(
-                    "Let PostgreSQL protect masked columns too: `writ databases harden {name} --apply`."
-                );
-                report.warn(kind.as_str(), message, fix);
-            }
-        }
-
-        Ok(())
+        check_login_role_privileges(report, &session, &name, &database.username).await
     }
 
     fn missing_port_hint(&self, _: &str) -> Option<String> {
@@ -90,9 +66,13 @@ async fn check_login_role_privileges(
             let severity =
                 if attribute == "SUPERUSER" { Severity::Failure } else { Severity::Warning };
             let message = format!("{role} on {name} has {attribute}");
-            let fix = format!(
-                "Use a role with only your applications' privileges, or run: ALTER ROLE {quoted_role} NO{attribute};"
-            );
+            let advice = match attribute {
+                "CREATEROLE" => {
+                    "Before PostgreSQL 16, that lets it grant itself almost any role. Let `writ databases harden --admin-username` create the limited roles, and"
+                }
+                _ => "Use a role with only your applications' privileges, or",
+            };
+            let fix = format!("{advice} run: ALTER ROLE {quoted_role} NO{attribute};");
             report.add(severity, ROLE_CHECK, message, fix);
         }
     }
@@ -109,30 +89,5 @@ async fn check_login_role_privileges(
         report.warn(ROLE_CHECK, message, fix);
     }
 
-    Ok(())
-}
-
-/// Reports a failure if the privileges of the limited `role` on the database `name` are wrong.
-async fn check_limited_role(
-    report: &mut Report,
-    session: &Client,
-    name: &str,
-    kind: LoginKind,
-    role: &str,
-) -> Result<()> {
-    let problems = RoleState::read(session, kind, role).await?.privilege_problems();
-    if problems.is_empty() {
-        return Ok(());
-    }
-
-    let descriptions: Vec<String> = problems
-        .iter()
-        .map(|problem| format!("{}: {}", problem.object, problem.description))
-        .collect();
-    let message = format!("{role} on {name}: {}", abbreviate_list(&descriptions, "; "));
-    let fix = format!(
-        "`writ databases harden {name} --check` lists all of them, and --apply resets the role's grants."
-    );
-    report.fail(kind.as_str(), message, fix);
     Ok(())
 }

@@ -5,7 +5,6 @@ mod connect;
 #[cfg(feature = "server")]
 mod dev;
 mod doctor;
-mod harden;
 mod queries;
 
 use super::EngineCommands;
@@ -18,6 +17,5 @@ pub(super) static COMMANDS: EngineCommands = EngineCommands {
     #[cfg(feature = "server")]
     dev: &PostgresEngine,
     doctor: &PostgresEngine,
-    harden: &PostgresEngine,
     queries: &PostgresEngine,
 };

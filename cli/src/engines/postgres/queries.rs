@@ -56,9 +56,13 @@ impl EdgeQueries for PostgresEngine {
         let rows = pg_client::query_rows(&session, "SELECT * FROM writ.session_login()").await?;
 
         let column = |index| rows.first().and_then(|row| row.get(index)).unwrap_or_default();
-        let barrier = match column(0) == LoginKind::Main.as_str() {
-            true => "main login: only the edge enforces masks".to_owned(),
-            false => format!("{}: the edge and PostgreSQL both enforce masks", column(0)),
+        let kind = column(0);
+        let barrier = match (kind == LoginKind::Main.as_str(), column(2)) {
+            (true, _) => format!("{kind}: only the edge enforces masks"),
+            (false, "") => format!("{kind}: the edge and PostgreSQL both enforce masks"),
+            (false, reads_masked) => format!(
+                "{kind}: the edge and PostgreSQL both enforce masks, except that the role reads {reads_masked}"
+            ),
         };
         Ok(SessionLogin { role: column(1).to_owned(), barrier })
     }

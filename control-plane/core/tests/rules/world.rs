@@ -259,8 +259,7 @@ pub(crate) fn database(name: &str) -> Database {
         label: writ_model::label::LabelMode::None,
         client_certificate: None,
         roles: Vec::new(),
-        restricted: None,
-        writer: None,
+        limited_roles: None,
     }
 }
 

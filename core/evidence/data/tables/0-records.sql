@@ -41,7 +41,7 @@ CREATE TABLE files (name, text);
 CREATE TABLE left_out (kind, part, fields, always);
 INSERT INTO left_out VALUES
     ('password_set', NULL, 'salt keys', TRUE),
-    ('database_set', 'database', 'host port dbname username credential tls label client_certificate roles restricted writer', TRUE),
+    ('database_set', 'database', 'host port dbname username credential tls label client_certificate roles limited_roles', TRUE),
     ('approval_requested', 'request', 'statement_text bind_summary ahead deployment', FALSE);
 
 -- One row per record: index, time, source, sequence number, whether it is in the period, and the fields that the tests need.

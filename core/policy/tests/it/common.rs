@@ -61,8 +61,7 @@ pub(crate) fn database(environment: &str) -> Database {
         label: writ_model::label::LabelMode::None,
         client_certificate: None,
         roles: Vec::new(),
-        restricted: None,
-        writer: None,
+        limited_roles: None,
     }
 }
 

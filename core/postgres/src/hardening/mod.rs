@@ -1,24 +1,25 @@
-//! The restricted role and the writer role, with which PostgreSQL itself enforces masks (E9,
-//! docs/guides/database-roles.md).
+//! The limited roles, with which PostgreSQL itself enforces masks (E9, docs/guides/database-roles.md).
 //!
-//! [`ReadableColumns`] says what a masked session may read, and [`RolePrivileges`] what a role can do
-//! now. A [`RolePlan`] compares the two. The edge, `writ databases harden` and `writ doctor` all use it.
+//! [`ReadableColumns`] says what a role's sessions may read, and [`RolePrivileges`] what the role can do
+//! now. A [`RolePlan`] compares the two.
 
 mod plan;
 mod privileges;
 mod readable;
 mod sessions;
+mod setup;
 
-pub use plan::{RelationRepair, RolePlan, RoleProblem};
+pub use plan::{RelationRepair, RolePlan, map_role_plans};
 pub use privileges::{
     RoleFault, RolePrivileges, hex_encoded_sql_text, privileges_query, role_faults_query,
     role_fingerprint_query,
 };
 pub use readable::ReadableColumns;
 pub use sessions::{
-    LimitedRoles, RoleVersion, is_cancel_or_terminate_query, is_maintenance, masks_all_sensitive,
+    LimitedRoles, RoleState, RoleVersion, is_cancel_or_terminate_query, is_maintenance,
     needs_main_login,
 };
+pub use setup::{ServerRole, ServerRoles, drop_role_sql};
 
 fn quote_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))

@@ -2,41 +2,52 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::RelationKind;
+use writ_decision::limited_roles::{ColumnAccess, LimitedRole, RoleProblem};
 use writ_model::config::LoginKind;
+use writ_model::{Catalog, RelationKind};
+use writ_policy::ColumnSensitivity;
 
 use super::privileges::{RelationAccess, RolePrivileges, hex_encoded_sql_text};
 use super::quote_identifier;
 use super::readable::{ReadableColumns, ReadableRelation};
 
+/// The oid in the repair of a role's schemas.
+const NO_RELATION: u32 = 0;
+
 /// The privileges that one limited role should have, beside those that it has.
 #[derive(Debug, Clone, Copy)]
 pub struct RolePlan<'a> {
-    /// The restricted role or the writer role.
-    pub kind: LoginKind,
-    /// The name for the role if it does not exist yet.
-    pub name: &'a str,
+    /// The role.
+    pub role: &'a LimitedRole,
     /// The columns that the role may read.
     pub readable: &'a ReadableColumns,
+    /// For an extended role, the columns that its base role may read in the same catalog. It inherits those privileges.
+    pub inherited: Option<&'a ReadableColumns>,
     /// The current privileges of the role and of the main login.
     pub privileges: &'a RolePrivileges,
 }
 
-/// Something that is wrong with a role.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RoleProblem {
-    /// The kind of problem, such as `reads_masked`.
-    pub kind: String,
-    /// The table, column, function, role or attribute.
-    pub object: String,
-    /// What is wrong, and what to do.
-    pub description: String,
-}
+/// Calls `use_plan` with the plan of each role, and returns the results. Analyzing the views can take a while.
+pub fn map_role_plans<'r, T>(
+    catalog: &Catalog,
+    sensitive: &[ColumnSensitivity],
+    roles: impl IntoIterator<Item = (&'r LimitedRole, &'r RolePrivileges)>,
+    mut use_plan: impl FnMut(RolePlan<'_>) -> T,
+) -> Vec<T> {
+    let readable_with =
+        |access: &ColumnAccess| ReadableColumns::with_masks(catalog, &access.masks(sensitive));
+    let base = readable_with(&ColumnAccess::default());
 
-impl RoleProblem {
-    fn new(kind: &str, object: &str, description: String) -> Self {
-        Self { kind: kind.to_owned(), object: object.to_owned(), description }
+    let mut results = Vec::new();
+    for (role, privileges) in roles {
+        let extended = if role.is_base() { None } else { Some(readable_with(&role.access)) };
+        let (readable, inherited) = match &extended {
+            Some(extended) => (extended, Some(&base)),
+            None => (&base, None),
+        };
+        results.push(use_plan(RolePlan { role, readable, inherited, privileges }));
     }
+    results
 }
 
 /// One transaction that corrects a role's privileges on one relation or schema.
@@ -50,8 +61,16 @@ pub struct RelationRepair {
     pub revokes: bool,
     /// True if the role can read a sensitive column, or empty or hook into a table.
     pub is_dangerous: bool,
-    /// True if the role has no privilege on the relation yet.
+    /// True if the role has no privilege of its own on the relation yet.
     pub is_new: bool,
+}
+
+impl RelationRepair {
+    /// Returns true if it grants the use of schemas.
+    #[must_use]
+    pub fn is_of_schemas(&self) -> bool {
+        self.oid == NO_RELATION
+    }
 }
 
 /// The privileges that a role has and should have on one relation.
@@ -59,6 +78,8 @@ struct Comparison<'a> {
     relation: &'a ReadableRelation,
     granted: RelationAccess,
     wanted: RelationAccess,
+    /// The part of `wanted` that the base role's own repair grants.
+    inherited: RelationAccess,
 }
 
 impl Comparison<'_> {
@@ -85,9 +106,25 @@ impl Comparison<'_> {
         self.wanted.columns.iter().filter(|column| !self.granted.can_read_column(column))
     }
 
+    /// Returns the privileges to grant to the role itself.
+    fn own_privileges(&self) -> impl Iterator<Item = &String> {
+        self.wanted.privileges.difference(&self.inherited.privileges)
+    }
+
+    /// Returns the columns to grant to the role itself.
+    fn own_columns(&self) -> impl Iterator<Item = &String> {
+        self.wanted.columns.difference(&self.inherited.columns)
+    }
+
     fn needs_repair(&self) -> bool {
         self.needs_revoke()
-            || self.missing_privileges().chain(self.missing_columns()).next().is_some()
+            || self.own_privileges().any(|it| !self.granted.privileges.contains(it))
+            || self.own_columns().any(|column| !self.granted.can_read_column(column))
+    }
+
+    fn has_only_inherited_privileges(&self) -> bool {
+        self.granted.privileges.is_subset(&self.inherited.privileges)
+            && self.granted.columns.is_subset(&self.inherited.columns)
     }
 
     fn has_dangerous_privileges(&self) -> bool {
@@ -129,11 +166,10 @@ impl Comparison<'_> {
     fn repair_sql(&self, role: &str) -> String {
         let kind = if self.relation.kind == RelationKind::Sequence { "SEQUENCE " } else { "" };
         let object = format!("{kind}{}", self.quoted_table_name());
-        let columns: Vec<String> =
-            self.wanted.columns.iter().map(|it| quote_identifier(it)).collect();
+        let columns: Vec<String> = self.own_columns().map(|it| quote_identifier(it)).collect();
         let select = (!columns.is_empty()).then(|| format!("SELECT ({})", columns.join(", ")));
         let privileges: Vec<String> =
-            select.into_iter().chain(self.wanted.privileges.iter().cloned()).collect();
+            select.into_iter().chain(self.own_privileges().cloned()).collect();
         let revoke = format!("REVOKE ALL ON {object} FROM {role};");
         match privileges.is_empty() {
             true => revoke,
@@ -143,8 +179,9 @@ impl Comparison<'_> {
 }
 
 impl<'a> RolePlan<'a> {
-    fn role_name(&self) -> &'a str {
-        self.privileges.role.as_deref().unwrap_or(self.name)
+    fn problem(&self, kind: &str, object: &str, description: String) -> RoleProblem {
+        let role = self.role.name.clone();
+        RoleProblem { role, kind: kind.to_owned(), object: object.to_owned(), description }
     }
 
     /// Returns the privileges that a limited role should have on a relation. Sessions with masks
@@ -165,7 +202,7 @@ impl<'a> RolePlan<'a> {
         }
 
         // The role that changes rows also gets privileges on the whole relation.
-        let is_writer = self.kind == LoginKind::Writer;
+        let is_writer = self.role.kind == LoginKind::Writer;
         if is_writer {
             for privilege in &main_access.privileges {
                 if writer_privileges(relation).contains(&privilege.as_str()) {
@@ -200,26 +237,36 @@ impl<'a> RolePlan<'a> {
     }
 
     fn compare_privileges(self) -> impl Iterator<Item = Comparison<'a>> {
-        self.readable.0.iter().filter_map(move |relation| {
-            let wanted =
-                self.desired_access(relation, self.privileges.main_access.get(&relation.oid)?);
+        self.readable.0.iter().enumerate().filter_map(move |(index, relation)| {
+            let main_access = self.privileges.main_access.get(&relation.oid)?;
+            let mut wanted = self.desired_access(relation, main_access);
             let granted =
                 self.privileges.role_access.get(&relation.oid).cloned().unwrap_or_default();
-            Some(Comparison { relation, granted, wanted })
+
+            let of_base = self.inherited.and_then(|base| base.0.get(index));
+            let inherited =
+                of_base.map(|it| self.desired_access(it, main_access)).unwrap_or_default();
+            wanted.privileges.extend(inherited.privileges.iter().cloned());
+            Some(Comparison { relation, granted, wanted, inherited })
         })
     }
 
+    /// Returns the schemas to grant to the role itself. An extended role inherits them all.
+    fn schemas_to_grant(&self) -> impl Iterator<Item = &String> {
+        let count = if self.role.is_base() { usize::MAX } else { 0 };
+        self.privileges.closed_schemas.iter().take(count)
+    }
+
     fn schema_usage_grants_sql(&self) -> impl Iterator<Item = String> {
-        let role = quote_identifier(self.role_name());
-        let schemas = self.privileges.closed_schemas.iter();
-        schemas.map(move |schema| {
+        let role = quote_identifier(&self.role.name);
+        self.schemas_to_grant().map(move |schema| {
             format!("GRANT USAGE ON SCHEMA {} TO {role};", quote_identifier(schema))
         })
     }
 
     /// Returns statements that make `DROP SCHEMA` wait for those grants. Looking up a schema's address locks it.
     fn schema_locks_sql(&self) -> impl Iterator<Item = String> {
-        self.privileges.closed_schemas.iter().map(|schema| {
+        self.schemas_to_grant().map(|schema| {
             let name = hex_encoded_sql_text(schema);
             format!("SELECT pg_catalog.pg_get_object_address('schema', ARRAY[{name}], '{{}}');")
         })
@@ -229,8 +276,7 @@ impl<'a> RolePlan<'a> {
     /// should have. All but the urgent ones lock their objects first, so that concurrent DDL waits.
     #[must_use]
     pub fn repair_transactions(&self) -> Vec<RelationRepair> {
-        const NO_RELATION: u32 = 0;
-        let role = quote_identifier(self.role_name());
+        let role = quote_identifier(&self.role.name);
         let mut repairs = Vec::new();
 
         // One transaction grants the use of all schemas that the role lacks.
@@ -260,50 +306,18 @@ impl<'a> RolePlan<'a> {
                 sql: format!("{lock_sql}{repair_sql}"),
                 revokes: comparison.needs_revoke(),
                 is_dangerous,
-                is_new: comparison.granted == RelationAccess::default(),
+                is_new: comparison.has_only_inherited_privileges(),
             });
         }
 
         repairs
     }
 
-    /// Returns one script for several roles. It runs in one transaction, and can be run again.
+    /// Returns the statements that correct the role's privileges on schemas and relations. They take no locks.
     #[must_use]
-    pub fn setup_script(plans: &[Self]) -> String {
-        let head = "-- Run this as a role that may create roles and owns the tables. It is safe to run again.";
-        let roles: Vec<String> = plans.iter().map(Self::role_setup_sql).collect();
-        format!("{head}\nBEGIN;\n\n{}\n\nCOMMIT;\n", roles.join("\n\n"))
-    }
-
-    /// Returns the part of the setup script that creates this role and grants its privileges.
-    fn role_setup_sql(&self) -> String {
-        let RolePrivileges { main_role, database, search_path, .. } = self.privileges;
-        let (purpose, privileges) = match self.kind {
-            LoginKind::Writer => {
-                ("reads the unmasked columns and changes rows", "CONNECT, TEMPORARY")
-            }
-            LoginKind::Restricted | LoginKind::Main => ("reads the unmasked columns", "CONNECT"),
-        };
-        let kind = self.kind.as_str();
-
-        // The template is a DO block, so the names in it must be safe inside dollar quotes.
-        let create_role = include_str!("create_role.sql")
-            .trim_end()
-            .replace("$role", &dollar_quote_safe_literal(self.role_name()))
-            .replace("$main", &dollar_quote_safe_literal(main_role));
-
-        let role = quote_identifier(self.role_name());
-        let quoted_database = quote_identifier(database);
-        let path = quote_search_path(search_path);
-        let mut lines = vec![
-            format!("-- The {kind} {purpose}. It gets the settings of the main login."),
-            create_role,
-            format!("GRANT {privileges} ON DATABASE {quoted_database} TO {role};"),
-            format!("ALTER ROLE {role} IN DATABASE {quoted_database} SET search_path = {path};"),
-        ];
-
-        // The script changes only those schemas and relations on which the privileges are wrong.
-        lines.extend(self.schema_usage_grants_sql());
+    pub fn grants_sql(&self) -> String {
+        let role = quote_identifier(&self.role.name);
+        let mut lines: Vec<String> = self.schema_usage_grants_sql().collect();
         for comparison in self.compare_privileges().filter(Comparison::needs_repair) {
             lines.push(comparison.repair_sql(&role));
         }
@@ -315,18 +329,18 @@ impl<'a> RolePlan<'a> {
     pub fn find_role_problems(&self) -> Vec<RoleProblem> {
         if !self.privileges.exists() {
             let description = "the role does not exist, so its sessions cannot connect";
-            return vec![RoleProblem::new("no_role", self.name, description.into())];
+            return vec![self.problem("no_role", &self.role.name, description.into())];
         }
 
         let mut problems = Vec::new();
         for fault in &self.privileges.faults {
             let (problem, remedy) = fault.description_and_remedy();
             let description = format!("the role {problem}; {remedy}");
-            problems.push(RoleProblem::new(&fault.kind, &fault.object, description));
+            problems.push(self.problem(&fault.kind, &fault.object, description));
         }
         for schema in &self.privileges.closed_schemas {
             let description = "the role cannot use this schema";
-            problems.push(RoleProblem::new("not_granted", schema, description.into()));
+            problems.push(self.problem("not_granted", schema, description.into()));
         }
         for comparison in self.compare_privileges() {
             problems.extend(self.find_relation_problems(&comparison));
@@ -343,37 +357,37 @@ impl<'a> RolePlan<'a> {
         // The role must see the same rows as the main login.
         if self.privileges.other_rows.contains(&relation.oid) {
             let (problem, remedy) = explain_row_visibility_mismatch(relation.kind);
-            problems.push(RoleProblem::new("row_security", &table, format!("{problem}; {remedy}")));
+            problems.push(self.problem("row_security", &table, format!("{problem}; {remedy}")));
         }
 
         // The role can do too much.
         for column in comparison.readable_masked_columns() {
             let object = format!("{table}.{column}");
             let description = "masked, but the role can read it";
-            problems.push(RoleProblem::new("reads_masked", &object, description.into()));
+            problems.push(self.problem("reads_masked", &object, description.into()));
         }
         if let Some(extra) = join_sorted_names(comparison.extra_privileges()) {
             let description = format!("the role has {extra}, and should not");
-            problems.push(RoleProblem::new("excess", &table, description));
+            problems.push(self.problem("excess", &table, description));
         }
 
         // The role can do too little.
         if let Some(missing) = join_sorted_names(comparison.missing_privileges()) {
             let description = format!("the role lacks {missing}");
-            problems.push(RoleProblem::new("not_granted", &table, description));
+            problems.push(self.problem("not_granted", &table, description));
         }
         if let Some(columns) = join_sorted_names(comparison.missing_columns()) {
-            let description = format!("the role cannot read the unmasked columns {columns}");
-            problems.push(RoleProblem::new("not_granted", &table, description));
+            let description = format!("the role cannot read the columns {columns}");
+            problems.push(self.problem("not_granted", &table, description));
         }
 
         // These triggers run with the writer's privileges, which do not cover masked columns.
-        if self.kind == LoginKind::Writer {
+        if self.role.kind == LoginKind::Writer {
             let remedy = "make it SECURITY DEFINER, and revoke EXECUTE from PUBLIC";
             for function in &relation.triggers {
                 let problem =
                     format!("writes may fail, because {function} queries a masked column");
-                problems.push(RoleProblem::new("trigger", &table, format!("{problem}; {remedy}")));
+                problems.push(self.problem("trigger", &table, format!("{problem}; {remedy}")));
             }
         }
 
@@ -410,25 +424,7 @@ fn writer_privileges(relation: &ReadableRelation) -> &'static [&'static str] {
     }
 }
 
-/// Returns a `search_path` setting as the value of a SET clause, with each schema quoted.
-fn quote_search_path(search_path: &str) -> String {
-    let schemas = crate::parse_search_path(search_path).unwrap_or_default();
-    if schemas.is_empty() {
-        return "''".to_owned();
-    }
-    let quoted_schemas: Vec<_> = schemas.iter().map(|schema| quote_identifier(schema)).collect();
-    quoted_schemas.join(", ")
-}
-
 fn join_sorted_names<'n>(names: impl Iterator<Item = &'n String>) -> Option<String> {
     let names: BTreeSet<&str> = names.map(String::as_str).collect();
     (!names.is_empty()).then(|| names.into_iter().collect::<Vec<_>>().join(", "))
-}
-
-/// Returns an expression for a name that is safe inside a dollar-quoted block.
-fn dollar_quote_safe_literal(name: &str) -> String {
-    match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.@".contains(&byte)) {
-        true => format!("'{name}'"),
-        false => hex_encoded_sql_text(name),
-    }
 }

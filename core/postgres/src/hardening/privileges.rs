@@ -3,8 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
+use writ_decision::limited_roles::LimitedRole;
+use writ_model::config::Database;
 
-/// Selects the properties that would let the role `limited` bypass its privileges.
+use super::setup::dollar_quote_safe_literal;
+
+/// Selects the properties that would let a role in `checked` bypass its privileges.
 const FAULTS_SQL: &str = include_str!("faults.sql");
 /// Selects one text value: [`RolePrivileges`] as JSON.
 const PRIVILEGES_SQL: &str = include_str!("privileges.sql");
@@ -22,50 +26,66 @@ pub fn hex_encoded_sql_text(text: &str) -> String {
     format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')")
 }
 
-/// Returns a query for the role of a user name. A hosted service may route by a suffix of that name,
-/// as in `role@server` or `role.project`. `otherwise` is an expression for the name to use if no role matches.
-fn role_lookup_query(username: &str, otherwise: &str) -> String {
+/// Returns a query for the role of the main login's user name. A hosted service may route by a suffix of that name,
+/// as in `role@server` or `role.project`.
+pub(super) fn main_role_query(username: &str) -> String {
     let ends = username.match_indices(['@', '.']).map(|(at, _)| at).chain([username.len()]);
     let names: Vec<String> =
         ends.filter_map(|end| username.get(..end)).map(hex_encoded_sql_text).collect();
     format!(
-        "SELECT r.* FROM pg_catalog.unnest(ARRAY[{otherwise}, {}]) WITH ORDINALITY AS n (name, place) \
+        "SELECT r.* FROM pg_catalog.unnest(ARRAY[SESSION_USER::pg_catalog.text, {}]) WITH ORDINALITY AS n (name, place) \
          JOIN pg_catalog.pg_roles AS r ON r.rolname::pg_catalog.text OPERATOR(pg_catalog.=) n.name ORDER BY n.place DESC LIMIT 1",
         names.join(", ")
     )
 }
 
-/// Returns a query whose only value is the [`RolePrivileges`] of the user `role`, as JSON. `main` is the
-/// user name of the main login.
+/// Returns a query for the roles with these names.
+fn roles_query(names: &[&str]) -> String {
+    let names: Vec<String> = names.iter().copied().map(hex_encoded_sql_text).collect();
+    format!(
+        "SELECT * FROM pg_catalog.pg_roles WHERE rolname::pg_catalog.text OPERATOR(pg_catalog.=) ANY (ARRAY[{}]::pg_catalog.text[])",
+        names.join(", ")
+    )
+}
+
+/// Returns an expression for the comment that marks a role as this database's. Writ changes and uses no other role.
+pub(super) fn role_marker_sql(database: &Database) -> String {
+    let Database { environment, name, dbname, .. } = database;
+    dollar_quote_safe_literal(&format!("Managed by Writ for {environment}/{name} on {dbname}"))
+}
+
+/// Returns a query whose only value is the [`RolePrivileges`] of a role, as JSON.
 #[must_use]
-pub fn privileges_query(role: &str, main: &str) -> String {
+pub fn privileges_query(database: &Database, role: &LimitedRole) -> String {
     PRIVILEGES_SQL
         .replace("$faults", FAULTS_SQL)
         .replace("$true", TRUE_CONSTANT_PATTERN)
         .replace("$asks_role", CURRENT_USER_PATTERN)
-        .replace("$role", &role_lookup_query(role, "NULL"))
-        .replace("$main", &role_lookup_query(main, "SESSION_USER::pg_catalog.text"))
+        .replace("$role", &roles_query(&[&role.name]))
+        .replace("$checked", &roles_query(&[&role.name, &role.base_name]))
+        .replace("$main", &main_role_query(&database.username))
+        .replace("$marker", &role_marker_sql(database))
 }
 
-/// Returns a query whose only value changes with the properties of a role that the catalog's fingerprint lacks.
+/// Returns a query whose only value changes with the properties of these roles that the catalog's fingerprint lacks.
 #[must_use]
-pub fn role_fingerprint_query(role: &str) -> String {
+pub fn role_fingerprint_query(names: &[&str]) -> String {
     format!(
-        "SELECT concat((SELECT concat(r, ARRAY(SELECT roleid FROM pg_auth_members WHERE member = r.oid ORDER BY 1)) FROM ({}) AS r),
+        "SELECT concat(ARRAY(SELECT concat(r, shobj_description(r.oid, 'pg_authid'),
+             ARRAY(SELECT roleid FROM pg_auth_members WHERE member = r.oid ORDER BY 1)) FROM ({}) AS r ORDER BY r.oid),
            (SELECT concat(datdba, datacl) FROM pg_database WHERE datname = current_database()),
            (SELECT sum(hashtext(s::text)) FROM pg_db_role_setting AS s),
            (SELECT sum(hashtext(concat(oid, nspowner, nspacl))) FROM pg_namespace WHERE nspname !~ '^pg_'))",
-        role_lookup_query(role, "NULL")
+        roles_query(names)
     )
 }
 
-/// Returns a query for the faults that make the session's own role useless as a barrier. Each row has
-/// a [`RoleFault`]'s kind and object.
+/// Returns a query for the faults that make a role useless as a barrier. Each row has a [`RoleFault`]'s kind and
+/// object. It runs in a client's session, so every function, operator and type is qualified.
 #[must_use]
-pub fn role_faults_query() -> String {
-    format!(
-        "WITH limited AS (SELECT * FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) SESSION_USER) {FAULTS_SQL}"
-    )
+pub fn role_faults_query(database: &Database, name: &str, base_name: &str) -> String {
+    let faults = FAULTS_SQL.replace("$marker", &role_marker_sql(database));
+    format!("WITH checked AS ({}) {faults}", roles_query(&[name, base_name]))
 }
 
 /// A wrong property of a role, other than its privileges on relations.
@@ -80,7 +100,7 @@ pub struct RoleFault {
 impl RoleFault {
     /// Returns true if the fault lets the role bypass its privileges. These are the kinds of [`role_faults_query`].
     pub(super) fn allows_privilege_bypass(&self) -> bool {
-        matches!(self.kind.as_str(), "attribute" | "member" | "owner" | "reads_files")
+        matches!(self.kind.as_str(), "attribute" | "member" | "owner" | "reads_files" | "foreign")
     }
 
     /// Returns a phrase that follows "the role", and the remedy.
@@ -94,6 +114,10 @@ impl RoleFault {
             "reads_files" => {
                 (format!("can use the server's files with {object}"), "revoke EXECUTE")
             }
+            "foreign" => (
+                format!("is not this database's: the comment on {object} does not name it"),
+                "add the database with another --role-prefix, or run `harden --apply --take-over`",
+            ),
             "search_path" => {
                 ("lacks this search path of the main login".to_owned(), "run `harden --apply`")
             }
@@ -133,15 +157,10 @@ impl RelationAccess {
 /// The result of [`privileges_query`].
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct RolePrivileges {
-    /// The role's name, or `None` if it does not exist.
-    pub(super) role: Option<String>,
-    /// The role's oid. A role that is dropped and created again has another.
+    /// The role's oid, or `None` if it does not exist. A role that is dropped and created again has another.
     pub(super) oid: Option<u32>,
     /// The main login's role.
-    pub(super) main_role: String,
-    pub(super) database: String,
-    /// The default `search_path` of the session that ran the query, with the main login's schema for `$user`.
-    pub(super) search_path: String,
+    pub main_role: String,
     pub(super) faults: Vec<RoleFault>,
     /// The schemas that the main login can use, including empty ones.
     pub schemas: BTreeSet<String>,
@@ -163,6 +182,12 @@ impl RolePrivileges {
     /// Returns true if the role exists.
     #[must_use]
     pub fn exists(&self) -> bool {
-        self.role.is_some()
+        self.oid.is_some()
+    }
+
+    /// Returns true if the role exists, and Writ created it for this database. Only then may its privileges be changed.
+    #[must_use]
+    pub fn is_own(&self) -> bool {
+        self.exists() && self.faults.iter().all(|fault| fault.kind != "foreign")
     }
 }

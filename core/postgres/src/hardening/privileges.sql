@@ -1,5 +1,4 @@
--- This can run in a client's session, so every function, operator and type is qualified.
-WITH limited AS ($role), main AS ($main), logins (oid, is_main) AS (
+WITH limited AS ($role), checked AS ($checked), main AS ($main), logins (oid, is_main) AS (
   SELECT oid, true FROM main UNION ALL SELECT oid, false FROM limited
 ), relations AS (
   SELECT c.oid, c.relowner, c.relrowsecurity, c.relforcerowsecurity,
@@ -29,7 +28,7 @@ WITH limited AS ($role), main AS ($main), logins (oid, is_main) AS (
     0::pg_catalog.oid OPERATOR(pg_catalog.=) ANY (p.polroles) AS is_public,
     EXISTS (SELECT FROM main AS m, pg_catalog.unnest(p.polroles) AS g
       WHERE CASE WHEN g OPERATOR(pg_catalog.=) 0::pg_catalog.oid THEN false ELSE pg_catalog.pg_has_role(m.oid, g, 'USAGE') END) AS names_main,
-    EXISTS (SELECT FROM limited AS r WHERE r.oid OPERATOR(pg_catalog.=) ANY (p.polroles)) AS names_role,
+    EXISTS (SELECT FROM checked AS r WHERE r.oid OPERATOR(pg_catalog.=) ANY (p.polroles)) AS names_role,
     -- Printing the expressions would wait for locks, so their stored form is examined.
     COALESCE(p.polqual::pg_catalog.text OPERATOR(pg_catalog.~) $true, false)
       AND COALESCE(p.polwithcheck::pg_catalog.text OPERATOR(pg_catalog.~) $true, true) AS is_true,
@@ -99,14 +98,8 @@ $faults
     AND pg_catalog.has_function_privilege(r.oid, f.oid, 'EXECUTE')
 )
 SELECT pg_catalog.json_build_object(
-  'role', (SELECT rolname FROM limited),
   'oid', (SELECT oid::pg_catalog.int8 FROM limited),
   'main_role', (SELECT rolname FROM main),
-  'database', pg_catalog.current_database(),
-  'search_path', (
-    SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_namespace AS n WHERE n.nspname OPERATOR(pg_catalog.=) m.rolname)
-      THEN pg_catalog.replace(s.reset_val, '"$user"', pg_catalog.quote_ident(m.rolname::pg_catalog.text)) ELSE s.reset_val END
-    FROM main AS m, pg_catalog.pg_settings AS s WHERE s.name OPERATOR(pg_catalog.=) 'search_path'::pg_catalog.text),
   'faults', ARRAY(SELECT pg_catalog.row_to_json(f) FROM faults AS f ORDER BY f.kind, f.object),
   'schemas', ARRAY(
     SELECT n.nspname FROM pg_catalog.pg_namespace AS n, main AS m

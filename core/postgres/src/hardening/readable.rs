@@ -1,22 +1,19 @@
-//! Lists the columns that a session may read if every sensitive column is masked for it.
+//! Lists the columns that a limited role may read.
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
 use writ_decision::sensitivity::{UNCLASSIFIED, has_own_rows};
 use writ_model::implicit_code::HookEvent;
-use writ_model::mask::ColumnMask;
-use writ_model::{Catalog, ColumnMasks, MaskKind, Relation, RelationKind, RelationUse};
-use writ_policy::ColumnSensitivity;
+use writ_model::{Catalog, ColumnMasks, Relation, RelationKind, RelationUse};
 
 use super::quote_identifier;
 use crate::NameContext;
 
 /// The readable columns of a database's relations, sorted by schema and name. It contains only names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadableColumns(pub(super) Vec<ReadableRelation>);
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ReadableRelation {
     pub(super) oid: u32,
     pub(super) schema: String,
@@ -29,7 +26,7 @@ pub(super) struct ReadableRelation {
     pub(super) has_no_columns: bool,
     /// True for a view that reads no masked column. It does not matter who reads it.
     pub(super) is_harmless_view: bool,
-    /// True if a column is masked for another reason than that it is not classified yet.
+    /// True if a column is unreadable for another reason than that it is not classified yet.
     pub(super) is_sensitive: bool,
     /// The trigger functions that seem to query a masked column.
     pub(super) triggers: BTreeSet<String>,
@@ -38,20 +35,7 @@ pub(super) struct ReadableRelation {
 }
 
 impl ReadableColumns {
-    /// Lists the readable columns if all of `sensitive` are masked.
-    #[must_use]
-    pub fn new(catalog: &Catalog, sensitive: &[ColumnSensitivity]) -> Self {
-        let mut masks = ColumnMasks::default();
-        for found in sensitive {
-            let column = &found.column;
-            let tag = found.tag.clone();
-            let mask = ColumnMask { kind: MaskKind::Redact, tag };
-            masks.insert(&column.schema, &column.relation, &column.column, mask);
-        }
-        Self::with_masks(catalog, &masks)
-    }
-
-    /// Lists the columns that `masks` leave readable.
+    /// Lists the columns that sessions with `masks` see, match or compute a mask from.
     #[must_use]
     pub fn with_masks(catalog: &Catalog, masks: &ColumnMasks) -> Self {
         let is_granted = |it: &&Relation| {
@@ -105,7 +89,9 @@ fn compute_readable_columns(
     // A new column is masked as a precaution until it has been classified. That alone does not make
     // the relation sensitive.
     let column_masks = crate::relation_masks(catalog, masks, relation);
-    let is_sensitive = column_masks.values().any(|mask| mask.tag.as_str() != UNCLASSIFIED);
+    let is_sensitive = column_masks
+        .iter()
+        .any(|(name, mask)| !readable.contains(name) && mask.tag.as_str() != UNCLASSIFIED);
 
     let mut ordering_indexes = BTreeSet::new();
     for (index, column) in crate::indexes_ordered_by_masks(catalog, masks, relation) {

@@ -1,14 +1,12 @@
-//! Decides which sessions use a limited role, and which of their statements that role cannot run.
+//! The state of a database's limited roles, and the statements that such a role cannot run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use writ_decision::limited_roles::LimitedRole;
 use writ_decision::logins::has_owner_only_kind;
-use writ_model::config::{Database, LoginKind};
-use writ_model::{
-    Catalog, ColumnMasks, Denial, OpaqueReason, RelationKind, StatementFacts, StatementKind,
-};
-use writ_policy::ColumnSensitivity;
+use writ_model::config::Database;
+use writ_model::{Catalog, Denial, OpaqueReason, RelationKind, StatementFacts, StatementKind};
 
 use super::plan::explain_row_visibility_mismatch;
 use super::privileges::RolePrivileges;
@@ -24,13 +22,22 @@ const SESSION_CATALOGS: [&str; 7] = [
     "pg_stat_activity",
 ];
 
+/// A role, and what it can do now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RoleState {
+    /// The role.
+    pub role: Arc<LimitedRole>,
+    /// Its privileges.
+    pub privileges: Arc<RolePrivileges>,
+}
+
 /// The edge's knowledge of a database's limited roles.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LimitedRoles {
-    /// The privileges of each configured role.
-    pub privileges: BTreeMap<LoginKind, Arc<RolePrivileges>>,
+    /// The base roles, and the extended roles that this edge has used, by name.
+    pub by_name: BTreeMap<String, RoleState>,
     /// The tables on which a role has a dangerous privilege that the edge could not revoke.
-    pub excess: BTreeSet<(LoginKind, u32)>,
+    pub excess: BTreeSet<(String, u32)>,
 }
 
 /// The properties of a role that its open connections depend on.
@@ -42,22 +49,33 @@ pub struct RoleVersion {
 }
 
 impl LimitedRoles {
+    /// Returns the privileges of a role that this edge follows.
+    #[must_use]
+    pub fn privileges_of(&self, name: &str) -> Option<&RolePrivileges> {
+        self.by_name.get(name).map(|state| &*state.privileges)
+    }
+
+    /// Returns each role with its privileges. A base role comes before its members.
+    pub fn iter(&self) -> impl Iterator<Item = (&LimitedRole, &RolePrivileges)> {
+        self.by_name.values().map(|state| (&*state.role, &*state.privileges))
+    }
+
     /// Returns the role's version. A connection that was checked under one version must not be reused under another.
     #[must_use]
-    pub fn version(&self, kind: LoginKind) -> RoleVersion {
-        let of = |it: &Arc<RolePrivileges>| RoleVersion {
+    pub fn version(&self, name: &str) -> RoleVersion {
+        let of = |it: &RolePrivileges| RoleVersion {
             oid: it.oid,
             fatal_faults: it.faults.iter().filter(|fault| fault.allows_privilege_bypass()).count(),
             has_other_search_path: it.search_path_differs_from_main(),
         };
-        self.privileges.get(&kind).map(of).unwrap_or_default()
+        self.privileges_of(name).map(of).unwrap_or_default()
     }
 
     /// Returns the change to the role since `before` that ends its open sessions, if there is one.
     #[must_use]
-    pub fn session_ending_change(&self, before: &Self, kind: LoginKind) -> Option<&'static str> {
-        let now = self.version(kind);
-        let earlier = before.version(kind);
+    pub fn session_ending_change(&self, before: &Self, name: &str) -> Option<&'static str> {
+        let now = self.version(name);
+        let earlier = before.version(name);
         if now.fatal_faults > earlier.fatal_faults
             || (earlier.oid.is_some() && now.oid != earlier.oid)
         {
@@ -67,7 +85,7 @@ impl LimitedRoles {
             .then_some("has a new search path")
     }
 
-    /// Returns a denial if the statement uses a table for which the limited role of this `kind` is
+    /// Returns a denial if the statement uses a table for which the limited `role` is
     /// not set up correctly, or `None` if it uses no such table.
     ///
     /// A session with masks runs under a limited role instead of the proxy's main login. That role
@@ -78,16 +96,18 @@ impl LimitedRoles {
         &self,
         database: &Database,
         catalog: &Catalog,
-        kind: LoginKind,
+        role: &LimitedRole,
         facts: &StatementFacts,
     ) -> Option<Denial> {
-        let role = &database.limited_login(kind)?.username;
-        let privileges = self.privileges.get(&kind)?;
+        // A statement can be checked before any session has used the role. Its base role then stands for it.
+        let LimitedRole { name, base_name, .. } = role;
+        let privileges = self.privileges_of(name).or_else(|| self.privileges_of(base_name))?;
 
         for used in facts.reads.iter().chain(&facts.writes) {
             // Row security can give the role other rows than the main login.
             let sees_other_rows = privileges.other_rows.contains(&used.oid);
-            let has_excess_privileges = self.excess.contains(&(kind, used.oid));
+            let has_excess_privileges =
+                self.excess.iter().any(|(it, oid)| *oid == used.oid && it == name);
             // Under another search path, a name that several schemas have may mean another table.
             let may_be_another_table = privileges.search_path_differs_from_main()
                 && catalog.relations_named(&used.name).count() > 1;
@@ -112,7 +132,7 @@ impl LimitedRoles {
 
             let table = format!("{}.{}", used.schema, used.name);
             return Some(Denial {
-                reason: format!("{table} cannot be used under the role {role}: {problem}"),
+                reason: format!("{table} cannot be used under the role {name}: {problem}"),
                 next_step: format!(
                     "ask the table's owner to {remedy}; `writ databases harden {} --check` lists such problems",
                     database.name
@@ -122,16 +142,6 @@ impl LimitedRoles {
 
         None
     }
-}
-
-/// Returns whether a principal with these masks has no `Unmasked` or `Match` right on any sensitive column.
-#[must_use]
-pub fn masks_all_sensitive(masks: &ColumnMasks, sensitive: &[ColumnSensitivity]) -> bool {
-    let is_masked = |ColumnSensitivity { column, .. }: &ColumnSensitivity| {
-        let masked = masks.masks_of_relation(&column.schema, &column.relation);
-        masked.is_some_and(|masked| masked.contains_key(&column.column))
-    };
-    !masks.may_match_any_column() && sensitive.iter().all(is_masked)
 }
 
 /// Returns true if the writer role lacks the rights for a statement.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::{ColumnMask, MaskKind};
 use writ_model::{
-    Catalog, Column, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts,
+    Catalog, Column, ColumnMasks, ColumnRef, OpaqueReason, Relation, RelationUse, StatementFacts,
 };
 
 use crate::mask_sql::mask_expressions::{computed_mask_sql, constant_mask_sql, is_constant};
@@ -45,20 +45,38 @@ pub(crate) fn effective_column_masks(
         }
     }
 
-    // A mask that is not constant is computed from the real value. That is impossible if the
-    // column's type does not support the mask, or if the session uses a limited role, which has no
-    // privilege on the masked columns of user tables. Such a mask falls back to redaction.
-    let is_readable = !masks.is_for_limited_role() || relation.is_system();
+    // A mask that does not support the column's type falls back to redaction.
     for (name, mask) in &mut column_masks {
         if is_constant(mask) {
             continue;
         }
         let sql = relation.column(name).and_then(|column| computed_mask_sql(column, mask, name));
-        if !is_readable || sql.is_none() {
+        if sql.is_none() {
             mask.kind = MaskKind::Redact;
         }
     }
     column_masks
+}
+
+/// Returns true if a masked column's real values may be compared for equality. Every parent or child that masks the
+/// column must allow that too. `only` is SQL's ONLY.
+pub(crate) fn may_match_column(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    relation: &Relation,
+    column: &str,
+    only: bool,
+) -> bool {
+    relatives_sharing_rows(catalog, relation, only).into_iter().all(|relative| {
+        let relative_masks = masks.masks_of_relation(&relative.schema, &relative.name);
+        let is_masked = relative_masks.is_some_and(|columns| columns.contains_key(column));
+        let reference = ColumnRef {
+            schema: relative.schema.clone(),
+            relation: relative.name.clone(),
+            column: column.to_owned(),
+        };
+        !is_masked || masks.may_match_real_values(&reference)
+    })
 }
 
 /// Returns true if `facts` include a read of a masked column.

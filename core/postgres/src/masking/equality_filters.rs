@@ -6,11 +6,11 @@
 //! filter is moved into the masking subselect, so it can use an index on the column.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::{ColumnRef, Relation};
+use writ_model::Relation;
 
 use crate::analyzer::{MaskRewriter, NameResolver};
 use crate::mask_sql::{mask, mask_expressions};
-use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource, relatives_sharing_rows};
+use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource};
 use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 
@@ -274,20 +274,7 @@ impl MaskRewriter<'_> {
             return false;
         }
 
-        // Every parent or child that masks the column must allow the match too.
-        for relative in relatives_sharing_rows(resolver.catalog, relation, only) {
-            let relative_masks = masks.masks_of_relation(&relative.schema, &relative.name);
-            let is_masked = relative_masks.is_some_and(|columns| columns.contains_key(column));
-            let reference = ColumnRef {
-                schema: relative.schema.clone(),
-                relation: relative.name.clone(),
-                column: column.to_owned(),
-            };
-            if is_masked && !masks.may_match_real_values(&reference) {
-                return false;
-            }
-        }
-        true
+        mask::may_match_column(resolver.catalog, masks, relation, column, only)
     }
 }
 

@@ -51,8 +51,9 @@ impl UsedColumns {
         }
 
         // Opaque SQL, user code and DO blocks can use columns that the analysis does not see.
-        uses.is_incomplete |=
-            !facts.opaque.is_empty() || facts.may_run_user_code(engine) || facts.kinds.contains(&K::Do);
+        uses.is_incomplete |= !facts.opaque.is_empty()
+            || facts.may_run_user_code(engine)
+            || facts.kinds.contains(&K::Do);
         uses.read.extend(facts.reads.iter().flat_map(columns_of));
 
         // A column counts as written only if the statement stores values in it.

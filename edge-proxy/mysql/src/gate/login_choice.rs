@@ -20,9 +20,12 @@ impl MysqlGate {
 
     /// Returns the name of that account.
     #[must_use]
-    pub fn account_name(&self) -> &str {
+    pub fn account_name(&self) -> String {
         let database = &self.state().database;
-        database.limited_login(self.login).map_or(&database.username, |it| &it.username)
+        match &database.limited_roles {
+            Some(settings) if self.login != LoginKind::Main => settings.base_role_name(self.login),
+            Some(_) | None => database.username.clone(),
+        }
     }
 
     /// Returns true if a statement runs on a connection of its own, because the session's account may not run it.
@@ -38,12 +41,15 @@ impl MysqlGate {
 
     /// Returns the account with the fewest privileges that suffice for what the principal may do without an approval.
     pub(super) fn least_privileged_login(&self, now: Timestamp) -> LoginKind {
-        let database = &self.state().database;
-        if !self.has_masked_data() || self.authorization().client().channel.grants_main_login() {
+        let has_accounts = self.state().database.limited_roles.is_some();
+        if !has_accounts
+            || !self.has_masked_data()
+            || self.authorization().client().channel.grants_main_login()
+        {
             LoginKind::Main
-        } else if database.restricted.is_some() && self.authorization().is_read_only() {
+        } else if self.authorization().is_read_only() {
             LoginKind::Restricted
-        } else if database.writer.is_some() && !self.may_run_ddl_without_approval(now) {
+        } else if !self.may_run_ddl_without_approval(now) {
             LoginKind::Writer
         } else {
             LoginKind::Main

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_decision::simulation::{may_read_account_report, may_read_catalog};
+use writ_decision::simulation::may_read_catalog;
 use writ_enforcement::script::ScriptPlanner;
 use writ_enforcement::{
     AdmissionEvent, AdmissionKind, AdmissionOutcome, ApprovalPurpose, ApprovalSubmission,
@@ -582,6 +582,5 @@ fn may_make_call(actor: &writ_model::Actor, call: EdgeCall) -> bool {
     match call {
         EdgeCall::SessionLogin => true,
         EdgeCall::CatalogSnapshot => may_read_catalog(actor),
-        EdgeCall::AccountReport => may_read_account_report(actor),
     }
 }

@@ -6,8 +6,7 @@ use writ_enforcement::deployment::{
     CopySourceSearch, DatabaseSnapshot, SAMPLE_ROWS, VALUE_CHARS_MIN, printable_text,
 };
 use writ_model::ColumnRef;
-use writ_model::config::LoginKind;
-use writ_postgres::hardening::{ReadableColumns, RolePlan};
+use writ_postgres::hardening::map_role_plans;
 
 use crate::policy_gate::state::DatabaseState;
 
@@ -21,18 +20,19 @@ pub fn snapshot_from_rows(
     rows: &[Vec<Option<impl AsRef<[u8]>>>],
 ) -> DatabaseSnapshot {
     // The edge itself changes the grants of these roles.
-    let limited_roles: Vec<String> = LoginKind::LIMITED
-        .into_iter()
-        .filter_map(|kind| state.database.limited_login(kind))
-        .map(|login| format!("role {}", login.username))
-        .collect();
+    let is_limited_role = |owner: &str| {
+        let settings = state.database.limited_roles.as_deref();
+        settings
+            .zip(owner.strip_prefix("role "))
+            .is_some_and(|(it, name)| it.kind_of_role(name).is_some())
+    };
 
     let mut objects = Vec::new();
     for row in rows {
         let values: Vec<String> = row.iter().map(printable_text).collect();
         let Ok(object) = <[String; 6]>::try_from(values) else { continue };
         let [_identity, _name, owner, ..] = &object;
-        if !limited_roles.contains(owner) {
+        if !is_limited_role(owner) {
             objects.push(object);
         }
     }
@@ -77,20 +77,16 @@ fn column_value_hashes_query(columns: &[ColumnRef], rows_max: usize, condition: 
 /// Returns the findings of `writ databases harden --check`, or `None` if the database has no limited role.
 #[must_use]
 pub fn role_hardening_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
-    let readable = ReadableColumns::new(&state.catalog, state.sensitive_columns());
+    state.database.limited_roles.as_ref()?;
+    let problems =
+        map_role_plans(&state.catalog, state.sensitive_columns(), state.roles.iter(), |plan| {
+            plan.find_role_problems()
+        });
 
-    let mut findings = None;
-    for kind in LoginKind::LIMITED {
-        let Some(login) = state.database.limited_login(kind) else { continue };
-        let Some(privileges) = state.roles.privileges.get(&kind) else { continue };
-        let name = &login.username;
-        let plan = RolePlan { kind, name, readable: &readable, privileges };
-
-        let findings = findings.get_or_insert_with(BTreeSet::new);
-        for problem in plan.find_role_problems() {
-            let line = format!("{name}, {}: {}", problem.object, problem.description);
-            findings.insert(printable_text(&Some(line)));
-        }
+    let mut findings = BTreeSet::new();
+    for problem in problems.into_iter().flatten() {
+        let line = format!("{}, {}: {}", problem.role, problem.object, problem.description);
+        findings.insert(printable_text(&Some(line)));
     }
-    findings
+    Some(findings)
 }

@@ -14,7 +14,7 @@ use writ_policy::RequestContext;
 use writ_postgres::decision::{DecisionOutcome, DecisionRequest};
 use writ_postgres::{Analysis, ShapeTemplate, StatementHints};
 
-use super::role_calls::RoleCall;
+use super::login_choice::SESSION_LOGIN_QUERY;
 use super::{catalog_export, recorded_inputs, staleness, statement_profile};
 use crate::gate::PostgresDecision;
 use crate::policy_gate::StatementEvaluator;
@@ -121,12 +121,10 @@ impl StatementEvaluator {
             let query =
                 catalog_export::export_query_if_allowed(actor, self.inputs.state(), &self.names)?;
             (catalog_export::policy_facts(), query)
+        } else if text == SESSION_LOGIN_QUERY {
+            self.answer_session_login_call()
         } else {
-            // The only other calls concern the database roles.
-            let call = RoleCall::parse(text)?;
-            let facts = call.policy_facts();
-            let replacement = call.replacement_sql(self.inputs.state(), self.login)?;
-            (facts, replacement)
+            return None;
         };
 
         let mut decision =

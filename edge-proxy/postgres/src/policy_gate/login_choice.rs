@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use writ_decision::limited_roles::{LimitedRole, MaskEvaluator};
 use writ_decision::logins::ddl_probes;
 use writ_model::config::LoginKind;
-use writ_model::{ColumnMasks, Decision, StatementFacts, Verdict};
+use writ_model::facts::WriteExtent;
+use writ_model::{ColumnMasks, Decision, StatementFacts, StatementKind, Verdict};
 use writ_postgres::decision::DecisionRequest;
-use writ_postgres::hardening::{is_maintenance, masks_all_sensitive, needs_main_login};
+use writ_postgres::hardening::{hex_encoded_sql_text, is_maintenance, needs_main_login};
 
 use super::PolicyGate;
 use super::state::ScopeKey;
@@ -16,66 +18,95 @@ use crate::policy_gate::StatementEvaluator;
 /// The rule in the refusal of a statement that the session's role cannot run correctly.
 const ROLE_RULE: &str = "database-role";
 
+/// The call with which `writ whoami` asks for the kind of the session's login, its role, and the masked columns that it reads.
+pub(super) const SESSION_LOGIN_QUERY: &str = "SELECT * FROM writ.session_login()";
+
 impl PolicyGate {
-    /// Returns the login that the session connects with.
+    /// Returns the kind of login that the session connects with.
     #[must_use]
     pub fn login_kind(&self) -> LoginKind {
-        self.evaluator.login
+        self.evaluator.login_kind()
+    }
+
+    /// Returns the role that the session connects with, or `None` for the main login.
+    #[must_use]
+    pub fn limited_role(&self) -> Option<&Arc<LimitedRole>> {
+        self.evaluator.role.as_ref()
     }
 }
 
 impl StatementEvaluator {
-    /// Chooses the database role that a new session connects with, so that the database itself
-    /// limits what the session can do.
-    ///
-    /// There are up to three. `Restricted` can only read unmasked columns, `Writer` can also change
-    /// rows, and `Main` can do everything. The result is the weakest one that suffices for what the
-    /// user may do without an approval.
-    pub(super) fn least_privileged_login(&self) -> LoginKind {
+    #[inline]
+    pub(super) fn login_kind(&self) -> LoginKind {
+        self.role.as_ref().map_or(LoginKind::Main, |role| role.kind)
+    }
+
+    /// Chooses the weakest database role that suffices for what the principal may do without an approval, so that the
+    /// database itself limits the session. Returns `None` for the main login.
+    pub(super) fn least_privileged_role(&self) -> Option<Arc<LimitedRole>> {
         let state = self.inputs.state();
         let authorization = self.inputs.authorization();
-
-        // The restricted login suits only read-only sessions. Both limited logins are optional.
-        let can_use_restricted =
-            state.database.restricted.is_some() && authorization.is_read_only();
-        let can_use_writer = state.database.writer.is_some();
-        if !can_use_restricted && !can_use_writer {
-            return LoginKind::Main;
-        }
+        let settings = state.database.limited_roles.as_deref()?;
 
         // Migrations always get the main login, and so do scripts that were approved to use it.
         let is_deployment = authorization.deployment().is_some();
         if is_deployment || authorization.client().channel.grants_main_login() {
-            return LoginKind::Main;
+            return None;
         }
 
-        // The choice depends on which columns would be masked for this user under the main login. A
-        // "scope" holds those masks, and caches the choice for the user's later sessions.
+        // The scope of the main login has the principal's masks, and caches the choice for later sessions.
         let key = ScopeKey { login: LoginKind::Main, names: Arc::default(), ..self.scope_key() };
         let scope = state.get_or_create_scope(key, authorization, self.inputs.refreshed_at());
-        *scope.chosen_login.get_or_init(|| {
-            let sees_sensitive_data = match scope.masks.as_deref() {
-                Ok(masks) => !masks_all_sensitive(masks, state.sensitive_columns()),
-                // If the masks cannot be evaluated, every column counts as hidden.
-                Err(_) => false,
-            };
+        let chosen = scope.chosen_role.get_or_init(|| {
+            let masks = scope.masks.as_deref().ok();
+            if masks.is_some_and(ColumnMasks::is_empty) {
+                return None;
+            }
 
-            // A limited login can neither read sensitive columns nor run DDL.
-            if sees_sensitive_data {
-                LoginKind::Main
-            } else if can_use_restricted {
+            let kind = if authorization.is_read_only() {
                 LoginKind::Restricted
             } else if self.may_run_ddl_without_approval() {
-                LoginKind::Main
+                return None;
             } else {
                 LoginKind::Writer
-            }
-        })
+            };
+
+            // If the masks cannot be evaluated, the role reads no sensitive column (C5).
+            let evaluator = MaskEvaluator {
+                policies: &state.policies,
+                files: &state.config.policies,
+                subject: self.inputs.subject(),
+                context: &self.inputs.context_at_refresh(),
+                sensitive: state.sensitive_columns(),
+            };
+            let access = masks.and_then(|masks| evaluator.access_for_session(masks).ok());
+            Some(Arc::new(LimitedRole::new(settings, kind, access.unwrap_or_default())))
+        });
+        chosen.clone()
+    }
+
+    /// Returns the facts of [`SESSION_LOGIN_QUERY`], and the query that the server gets instead.
+    pub(super) fn answer_session_login_call(&self) -> (StatementFacts, String) {
+        let facts = StatementFacts {
+            kinds: [StatementKind::Select].into(),
+            statements: 1,
+            extent: WriteExtent::Bounded,
+            functions: ["writ.session_login".to_owned()].into(),
+            ..StatementFacts::default()
+        };
+
+        let reads_masked = self.role.as_ref().map(|role| role.access.describe_masked());
+        let query = format!(
+            "SELECT '{}' AS login, SESSION_USER AS role, {} AS reads_masked",
+            self.login_kind().as_str(),
+            hex_encoded_sql_text(&reads_masked.unwrap_or_default())
+        );
+        (facts, query)
     }
 
     /// Keeps the writer role's name while the session is on the main login, so that an approval means the same on both.
     pub(super) fn keep_writer_role_name(&self, names: &mut SessionNames) {
-        if self.login == LoginKind::Writer && !self.names.role.is_empty() {
+        if self.login_kind() == LoginKind::Writer && !self.names.role.is_empty() {
             names.role.clone_from(&self.names.role);
         }
     }
@@ -90,7 +121,8 @@ impl StatementEvaluator {
         let no_masks = ColumnMasks::default();
         let question = self.decision_request(&context, &no_masks);
         let state = self.inputs.state();
-        let known = state.roles.privileges.values().flat_map(|it| &it.schemas).map(String::as_str);
+        let known =
+            state.roles.iter().flat_map(|(_, privileges)| &privileges.schemas).map(String::as_str);
         ddl_probes(&state.config.policies, known, "public").iter().any(|facts| {
             question.apply_session_rules(facts, question.evaluate_policy(facts)).0.verdict
                 == Verdict::Allow
@@ -106,7 +138,7 @@ impl StatementEvaluator {
         let denial = self.inputs.state().roles.misconfiguration_denial(
             &self.inputs.state().database,
             self.catalog(),
-            self.login,
+            self.role.as_deref()?,
             facts,
         )?;
 

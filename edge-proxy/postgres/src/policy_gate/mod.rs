@@ -16,7 +16,6 @@ mod recorded_inputs;
 mod redaction_rules;
 mod refresh;
 mod retained_access;
-mod role_calls;
 mod rolled_back;
 mod screening;
 mod script;
@@ -34,6 +33,7 @@ use rolled_back::RolledBackStatements;
 use state::{DatabaseState, DecisionScope, ScopeKey};
 pub use state_source::DatabaseStateSource;
 pub use writ_decision::VisibleColumn;
+use writ_decision::limited_roles::LimitedRole;
 use writ_decision::simulation::CATALOG_SNAPSHOT_QUERY;
 use writ_decision::{SensitiveColumns, opaque_facts};
 pub use writ_decision::{override_bindings, sensitivity};
@@ -43,7 +43,6 @@ use writ_enforcement::{
     RefreshInputs, SessionInputs, WriteReview,
 };
 use writ_model::approval::impact::RowCounts;
-use writ_model::config::LoginKind;
 use writ_model::delegation::untrusted_text::UNTRUSTED_TEXT;
 use writ_model::facts::OpaqueReason;
 use writ_model::facts::measurement::WriteMeasurement;
@@ -85,8 +84,8 @@ struct StatementEvaluator {
     inputs: SessionInputs<DatabaseState>,
     names: Arc<SessionNames>,
     sql_names: NameContext,
-    /// The login that the session connected with.
-    login: LoginKind,
+    /// The role that the session connected with, or `None` for the main login.
+    role: Option<Arc<LimitedRole>>,
     scope: Arc<DecisionScope>,
     local_catalog: Option<SessionLocalCatalog>,
     /// Most sessions never need it.
@@ -120,7 +119,7 @@ impl PolicyGate {
         // so they start as placeholders and are set below.
         let evaluator = StatementEvaluator {
             inputs,
-            login: LoginKind::Main,
+            role: None,
             names: Arc::default(),
             sql_names: NameContext::default(),
             scope: DecisionScope::unshared(Ok(Arc::default())),
@@ -132,7 +131,7 @@ impl PolicyGate {
         let mut gate =
             Self { shape: StatementShape::default(), default_path: Arc::default(), evaluator };
 
-        gate.evaluator.login = gate.evaluator.least_privileged_login();
+        gate.evaluator.role = gate.evaluator.least_privileged_role();
         gate.set_names(names);
         gate.switch_decision_cache_scope(now);
         Ok(gate)
@@ -210,7 +209,7 @@ impl StatementEvaluator {
             chain_digest: Arc::clone(self.inputs.chain_digest()),
             names: Arc::clone(&self.names),
             read_only: self.inputs.authorization().is_read_only(),
-            login: self.login,
+            login: self.login_kind(),
             period: self.inputs.period(),
         }
     }

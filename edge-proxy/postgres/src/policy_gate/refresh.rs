@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use writ_enforcement::{AuthorizationError, EngineGate, SessionInputs};
 use writ_model::Timestamp;
+use writ_model::config::LoginKind;
 use writ_model::limits::SessionTerms;
 
 use super::PolicyGate;
@@ -26,8 +27,13 @@ impl PolicyGate {
             None => state.get_or_create_scope(evaluator.scope_key(), authorization, now),
             Some(own) => {
                 let sensitive = own.sensitive.list();
-                let masks =
-                    state.masks(evaluator.login, authorization, now, sensitive, &own.catalog);
+                let masks = state.masks(
+                    evaluator.login_kind(),
+                    authorization,
+                    now,
+                    sensitive,
+                    &own.catalog,
+                );
                 DecisionScope::unshared(masks.map(Arc::new))
             }
         };
@@ -54,11 +60,12 @@ impl EngineGate for PolicyGate {
     }
 
     fn check_next_state(&self, next: &DatabaseState) -> Result<(), AuthorizationError> {
-        let login = self.evaluator.login;
-        match next.roles.session_ending_change(&self.state().roles, login) {
-            Some(change) => {
-                Err(AuthorizationError::LoginChanged(format!("the {} {change}", login.as_str())))
-            }
+        let Some(role) = &self.evaluator.role else { return Ok(()) };
+        match next.roles.session_ending_change(&self.state().roles, &role.name) {
+            Some(change) => Err(AuthorizationError::LoginChanged(format!(
+                "the {} {change}",
+                role.kind.as_str()
+            ))),
             None => Ok(()),
         }
     }
@@ -69,14 +76,17 @@ impl EngineGate for PolicyGate {
     }
 
     fn check_login(&self, _: Timestamp) -> Result<(), AuthorizationError> {
-        let login = self.evaluator.least_privileged_login();
-        if login == self.evaluator.login {
+        let role = self.evaluator.least_privileged_role();
+        if role == self.evaluator.role {
             return Ok(());
         }
 
+        let login = match role {
+            Some(role) => format!("{} {}", role.kind.as_str(), role.name),
+            None => LoginKind::Main.as_str().to_owned(),
+        };
         Err(AuthorizationError::LoginChanged(format!(
-            "this principal's access has changed, so its sessions now use the {}",
-            login.as_str()
+            "this principal's access has changed, so its sessions now use the {login}"
         )))
     }
 }

@@ -1,6 +1,5 @@
 //! The part of a served database that is the same for every engine.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -8,23 +7,25 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
+use writ_decision::limited_roles::AdministratorLogin;
 use writ_enforcement::screening::ValueDetector;
 use writ_enforcement::usage::ledger::UsageLedger;
 use writ_enforcement::{ApprovedTemplate, InputSource};
 use writ_model::Timestamp;
-use writ_model::config::{Database, EdgeConfig, LoginKind};
+use writ_model::config::{Database, EdgeConfig};
 use writ_node::LastContact;
 
 use super::{AppliedConfig, DatabaseSetup};
 use crate::database::ddl_tracker::DdlTracker;
+use crate::database::role_setup::DatabaseLogin;
 use crate::database::{DatabaseView, DatabaseWatch};
 use crate::upstream::{ConnectTarget, CredentialSources};
 
 /// A database that this edge serves, with its logins and its catalog watcher.
 pub struct DatabaseHandle {
     database: Database,
-    /// The database's entry with each of its limited logins.
-    limited_logins: BTreeMap<LoginKind, Database>,
+    /// The part of the main login's user name after its role, by which a hosted service may route.
+    username_suffix: Mutex<String>,
     credentials: Arc<CredentialSources>,
     watch: DatabaseWatch,
     ddl_tracker: Arc<DdlTracker>,
@@ -43,11 +44,10 @@ impl DatabaseHandle {
     pub(crate) fn new(setup: &DatabaseSetup<'_>, watcher: DatabaseWatch) -> Self {
         let database = &setup.database;
         let registry = setup.registry;
-        let entry = |kind| Some((kind, database.with_login(database.limited_login(kind)?)));
 
         Self {
             database: database.clone(),
-            limited_logins: LoginKind::LIMITED.into_iter().filter_map(entry).collect(),
+            username_suffix: Mutex::default(),
             credentials: Arc::clone(&setup.credentials),
             ddl_tracker: Arc::clone(watcher.ddl_tracker()),
             watch: watcher,
@@ -71,23 +71,34 @@ impl DatabaseHandle {
     /// Returns the connection target for the main login, with the source of its credential.
     #[must_use]
     pub fn main_login_target(&self) -> ConnectTarget<'_> {
-        ConnectTarget { database: &self.database, credentials: &self.credentials }
+        ConnectTarget::new(&self.database, &self.credentials)
     }
 
-    /// Returns the connection target for a session's login, or `None` if the database has no such login. There is no fallback.
-    #[must_use]
-    pub fn connect_target_for_login(&self, login: LoginKind) -> Option<ConnectTarget<'_>> {
-        let database = if login == LoginKind::Main {
-            &self.database
-        } else {
-            self.limited_logins.get(&login)?
-        };
-        Some(ConnectTarget { database, credentials: &self.credentials })
+    /// Returns the login of a limited role, or the main login for `None`.
+    pub(crate) fn login_as(&self, role: Option<&str>) -> DatabaseLogin {
+        let main = DatabaseLogin::main(&self.database, &self.credentials);
+        match role {
+            Some(role) => main.into_role(role, &self.username_suffix.lock()),
+            None => main,
+        }
     }
 
-    /// Returns true if the database has a restricted login or a writer login.
-    pub(crate) fn has_limited_logins(&self) -> bool {
-        !self.limited_logins.is_empty()
+    /// Returns the login of an administrator on the database's server.
+    pub(crate) fn login_as_administrator(&self, login: &AdministratorLogin) -> DatabaseLogin {
+        self.login_as(None).into_administrator(login)
+    }
+
+    /// Notes the role that the main login's user name stands for. The user names of limited roles get the same suffix.
+    pub(crate) fn note_main_role(&self, role: &str) {
+        if self.database.logs_in_as(role) {
+            let suffix = self.database.username.strip_prefix(role).unwrap_or_default();
+            suffix.clone_into(&mut self.username_suffix.lock());
+        }
+    }
+
+    /// Returns true if sessions with masks use limited roles.
+    pub(crate) fn has_limited_roles(&self) -> bool {
+        self.database.limited_roles.is_some()
     }
 
     /// Returns the watcher of the database's catalog and server.

@@ -13,6 +13,7 @@ use writ_model::config::{ColumnClassification, EdgeConfig};
 use super::{AppliedConfig, DatabaseHandle};
 use crate::database::DatabaseView;
 use crate::database::deployment::DeploymentReader;
+use crate::database::role_setup::RoleManager;
 use crate::refusal::{ClientRefusal, unreachable_refusal};
 
 /// Time that a client waits for a database whose catalog has not been loaded yet.
@@ -24,7 +25,7 @@ const FAILED_RELOAD_DELAY: Duration = Duration::from_millis(200);
 /// No method has a default (C9).
 #[async_trait::async_trait]
 pub(crate) trait ServedDatabase:
-    Deref<Target = DatabaseHandle> + DeploymentReader + Any + Send + Sync
+    Deref<Target = DatabaseHandle> + DeploymentReader + RoleManager + Any + Send + Sync
 {
     /// Replaces the state. `configured` has the database's classifications from `applied`.
     fn install_state(

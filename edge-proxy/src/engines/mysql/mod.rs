@@ -22,8 +22,6 @@ use crate::accept::listener::ClientListener;
 use crate::database::registry::DatabaseSetup;
 use crate::database::registry::served::ServedDatabase;
 
-pub use self::database::accounts::set_up_accounts;
-
 const ENGINE: DatabaseEngine = DatabaseEngine::Mysql;
 
 /// The entry points of this engine.

@@ -21,8 +21,6 @@ use crate::accept::listener::ClientListener;
 use crate::database::registry::DatabaseSetup;
 use crate::database::registry::served::ServedDatabase;
 
-pub use self::database::role_setup::set_up_roles;
-
 const ENGINE: DatabaseEngine = DatabaseEngine::Postgresql;
 
 /// The entry points of this engine.

@@ -14,6 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use hmac::{Hmac, Mac};
+use sha2::Sha256;
 use writ_model::Secret;
 use writ_model::config::{CredentialRef, Database};
 use writ_model::credential::CloudCredential;
@@ -132,6 +134,17 @@ impl CredentialSources {
     }
 }
 
+/// The way in which a login's password follows from its database's `credential`.
+#[derive(Debug, Clone, Copy)]
+pub enum PasswordSource<'a> {
+    /// The credential is the password.
+    Stored,
+    /// The credential is the secret from which the password for this purpose is derived.
+    Derived(&'a str),
+    /// The credential is not used.
+    Given(&'a Secret<String>),
+}
+
 /// A database and the sources of its credentials.
 #[derive(Debug, Clone, Copy)]
 pub struct ConnectTarget<'a> {
@@ -139,6 +152,22 @@ pub struct ConnectTarget<'a> {
     pub database: &'a Database,
     /// The edge's credential sources.
     pub credentials: &'a CredentialSources,
+    /// The source of the password.
+    pub password: PasswordSource<'a>,
+}
+
+impl<'a> ConnectTarget<'a> {
+    /// Returns the target for the login that `database` names.
+    #[must_use]
+    pub fn new(database: &'a Database, credentials: &'a CredentialSources) -> Self {
+        Self { database, credentials, password: PasswordSource::Stored }
+    }
+
+    /// Returns false if the login is configured to have no password.
+    pub(crate) fn has_password(&self) -> bool {
+        matches!(self.password, PasswordSource::Given(_))
+            || self.database.credential != CredentialRef::None
+    }
 }
 
 /// Credential sources for tests, which allow files anywhere.
@@ -151,7 +180,7 @@ pub(crate) static UNRESTRICTED_SOURCES: std::sync::LazyLock<Arc<CredentialSource
 #[cfg(test)]
 impl<'a> From<&'a Database> for ConnectTarget<'a> {
     fn from(database: &'a Database) -> Self {
-        Self { database, credentials: &UNRESTRICTED_SOURCES }
+        Self::new(database, &UNRESTRICTED_SOURCES)
     }
 }
 
@@ -241,11 +270,13 @@ impl UsedCredentials {
     /// Returns a login that has not been rejected yet, or `None` if the source has none or cannot
     /// be read.
     async fn fetch_untried_credential(&self, target: ConnectTarget<'_>) -> Option<StoredLogin> {
-        let ConnectTarget { database: Database { credential, .. }, credentials } = target;
+        let ConnectTarget { database: Database { credential, .. }, credentials, password } = target;
         let bypass_cache = true;
 
         // Decide how many times the source is worth reading.
         let read_count = match credential {
+            // Only a stored password changes by itself.
+            _ if !matches!(password, PasswordSource::Stored) => 1,
             // An RDS token is generated for each attempt, so another would be no better.
             CredentialRef::Cloud(CloudCredential::RdsIam(_)) => 0,
             // These tokens are cached. Only the first rejected one can have been a stale copy.
@@ -266,7 +297,11 @@ impl UsedCredentials {
             }
 
             // During a rotation, AWS keeps the new password in the secret's pending version.
-            let CredentialRef::Cloud(CloudCredential::AwsSecret(id)) = credential else { continue };
+            let (CredentialRef::Cloud(CloudCredential::AwsSecret(id)), PasswordSource::Stored) =
+                (credential, password)
+            else {
+                continue;
+            };
             let cache_key = format!("{id} (pending)");
             let fetch = credentials.aws.fetch_secret(id, aws::PENDING_VERSION_STAGE).boxed();
             let pending =
@@ -288,13 +323,37 @@ pub(crate) async fn read_password(
     Ok(read_stored_credential(target, true).await?.password)
 }
 
-/// Reads the login from the source that the database's `credential` names.
+/// Returns the password for `purpose`, as hexadecimal digits. It reveals nothing about `secret` or about other passwords.
+fn derive_password(secret: &Secret<String>, purpose: &str) -> Result<String, ConnectError> {
+    let mut mac = Hmac::<Sha256>::new_from_slice(secret.expose().as_bytes())
+        .map_err(|error| ConnectError::Protocol(error.to_string()))?;
+    mac.update(b"writ role password 1\0");
+    mac.update(purpose.as_bytes());
+    Ok(hex::encode(mac.finalize().into_bytes()))
+}
+
+/// Returns the target's login.
 async fn read_stored_credential(
     target: ConnectTarget<'_>,
     bypass_cache: bool,
 ) -> Result<StoredLogin, ConnectError> {
     check_target_on_allow_list(target)?;
-    let ConnectTarget { database, credentials } = target;
+    match target.password {
+        PasswordSource::Stored => read_from_source(target, bypass_cache).await,
+        PasswordSource::Derived(purpose) => {
+            let secret = read_from_source(target, bypass_cache).await?.password;
+            Ok(StoredLogin::new(None, &derive_password(&secret, purpose)?))
+        }
+        PasswordSource::Given(password) => Ok(StoredLogin::new(None, password.expose())),
+    }
+}
+
+/// Reads the login from the source that the database's `credential` names.
+async fn read_from_source(
+    target: ConnectTarget<'_>,
+    bypass_cache: bool,
+) -> Result<StoredLogin, ConnectError> {
+    let ConnectTarget { database, credentials, .. } = target;
 
     // If the read fails, `location` and the reason are joined into one sentence.
     let (location, outcome) = match &database.credential {

@@ -57,7 +57,7 @@ async fn a_password_that_changed_in_the_vault_is_read_again() {
         credential: CredentialRef::Vault(reference),
         ..server.database()
     };
-    let target = ConnectTarget { database: &database, credentials: &credentials };
+    let target = ConnectTarget::new(&database, &credentials);
     let mut old = try_connect(target).await.expect("the first password");
     change_password(&server, "two").await;
     fake.set_secret("two", 0);
@@ -73,9 +73,8 @@ async fn a_password_that_changed_in_the_vault_is_read_again() {
     let error = try_connect(&database).await.expect_err("not listed");
     assert!(error.to_string().contains("credential_sources"), "{error}");
     let credentials = &CredentialSources { vault: None, ..credentials };
-    let error = try_connect(ConnectTarget { database: &database, credentials })
-        .await
-        .expect_err("no vault");
+    let error =
+        try_connect(ConnectTarget::new(&database, credentials)).await.expect_err("no vault");
     assert!(error.to_string().contains("vault_address"), "{error}");
 }
 
@@ -186,7 +185,7 @@ async fn arbitrary_files_and_variables_cannot_be_used_as_credentials() {
     let variable = CredentialRef::Variable("HOME".into());
     for (credential, expected) in [(file, "credentials_dir"), (variable, "WRIT_CREDENTIAL_")] {
         let database = Database { credential, ..server.database() };
-        let target = ConnectTarget { database: &database, credentials: &credentials };
+        let target = ConnectTarget::new(&database, &credentials);
         let error = try_connect(target).await.expect_err("not there").to_string();
         assert!(error.contains(expected), "{error}");
     }
@@ -205,7 +204,7 @@ async fn arbitrary_files_and_variables_cannot_be_used_as_credentials() {
     };
     let error = try_connect(&database).await.expect_err("control: no such role").to_string();
     assert!(error.contains("28000"), "{error}");
-    let target = ConnectTarget { database: &database, credentials: &credentials };
+    let target = ConnectTarget::new(&database, &credentials);
     let error = try_connect(target).await.expect_err("not there").to_string();
     assert!(error.contains("credentials_dir"), "{error}");
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
+use writ_decision::limited_roles::{AdministratorLogin, RoleAction, RoleRequest};
 use writ_edge_mysql::wire::handshake::{Greeting, capability};
 use writ_model::config::{CA_FILE_TAG, DatabaseEngine};
 use writ_proto::v1::{self, UpstreamTls};
@@ -16,6 +17,7 @@ use super::packets::LoginStream;
 use crate::client::AdminClient;
 use crate::dev_support::env::EnvFile;
 use crate::dev_support::state_files::{DevSettings, SECRETS_DIRECTORY};
+use crate::engines::dev::SHOP_DATABASE;
 use crate::engines::dev::{DevDatabase, EdgePort, EdgeStartup, SampleLogin};
 use crate::failure::{Failure, Result, file_error};
 use crate::pg_client::{PgTarget, percent_decode, percent_encode};
@@ -210,10 +212,9 @@ impl DevDatabase for MysqlEngine {
         }
 
         // Limited accounts are created only in the private MariaDB, not in an external database.
-        if settings.database_url.is_none() {
-            let [restricted, writer] = PrivateMariadb { dir, settings }.limited_logins();
-            entry.restricted = Some(restricted);
-            entry.writer = Some(writer);
+        match settings.database_url {
+            None => SHOP_DATABASE.clone_into(&mut entry.role_prefix),
+            Some(_) => entry.no_roles = true,
         }
 
         Ok(entry)
@@ -230,14 +231,19 @@ impl DevDatabase for MysqlEngine {
 
     async fn prepare_edge_start(
         &self,
-        _: &Path,
+        dir: &Path,
         settings: &DevSettings,
-        _: &SampleLogin,
+        administrator: &SampleLogin,
     ) -> Result<Box<dyn EdgeStartup>> {
-        let startup: Box<dyn EdgeStartup> = Box::new(MysqlStartup {
-            name: self.entry_name(settings)?,
-            is_sample: settings.database_url.is_none(),
-        });
+        let server_administrator = match settings.database_url {
+            None => Some(PrivateMariadb { dir, settings }.administrator()?),
+            Some(_) => None,
+        };
+
+        let name = self.entry_name(settings)?;
+        let main_port = administrator.pg_target(settings.edge_addr().port(), &name);
+        let startup: Box<dyn EdgeStartup> =
+            Box::new(MysqlStartup { name, main_port, server_administrator });
         Ok(startup)
     }
 
@@ -293,7 +299,10 @@ impl DevDatabase for MysqlEngine {
 /// The database that `writ dev` waits for while the edge starts.
 struct MysqlStartup {
     name: String,
-    is_sample: bool,
+    /// The administrator's way to the edge's main port.
+    main_port: PgTarget,
+    /// The login that creates the sample shop's accounts. An external database has none.
+    server_administrator: Option<AdministratorLogin>,
 }
 
 #[tonic::async_trait(?Send)]
@@ -301,7 +310,7 @@ impl EdgeStartup for MysqlStartup {
     /// An external database may have no tables, and so no classification.
     async fn check_reached(&self, admin: AdminClient) -> Result<bool> {
         check_database_reached(admin, &self.name).await?;
-        Ok(self.is_sample)
+        Ok(self.server_administrator.is_some())
     }
 
     /// The edge has reached the database, and its port is open from the start.
@@ -309,8 +318,16 @@ impl EdgeStartup for MysqlStartup {
         Ok(())
     }
 
-    /// The sample server was created with its limited accounts.
-    async fn finish(&self) -> Result<()> {
+    async fn set_up_roles(&self) -> Result<()> {
+        let Some(administrator) = self.server_administrator.clone() else { return Ok(()) };
+
+        // The passwords depend on the server's port, which another --port-base changes.
+        let request = RoleRequest {
+            administrator: Some(administrator),
+            takes_over: true,
+            ..RoleRequest::new(RoleAction::Apply)
+        };
+        crate::role_client::send_request(&self.main_port, &request).await??;
         Ok(())
     }
 }

@@ -5,9 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use writ_model::config::LoginKind;
-use writ_mysql::hardening::{grant_object, quote_account, setup_statements};
-use writ_proto::v1;
+use writ_decision::limited_roles::AdministratorLogin;
 
 use super::MysqlTarget;
 use crate::dev_support::server_user::{
@@ -21,9 +19,8 @@ use crate::settings::{read_or_create_secret, write_private};
 
 /// The account that the edge logs in with. It has all privileges on the shop, and none on the server.
 const APP_ACCOUNT: &str = "shop_app";
-/// The accounts of masked sessions.
-const LIMITED_ACCOUNTS: [(LoginKind, &str); 2] =
-    [(LoginKind::Restricted, "shop_restricted"), (LoginKind::Writer, "shop_writer")];
+/// The account that creates the limited accounts.
+const ADMINISTRATOR_ACCOUNT: &str = "shop_admin";
 const SHOP_SQL: &str = include_str!("../../../../assets/shop.mariadb.sql");
 /// The options of every run. The redo log is small, because creating it takes most of the first start.
 const SERVER_OPTIONS: [&str; 2] = ["--skip-name-resolve", "--innodb-log-file-size=16M"];
@@ -78,19 +75,12 @@ impl PrivateMariadb<'_> {
         })
     }
 
-    fn password_file(&self, account: &str) -> PathBuf {
-        self.dir.join(SECRETS_DIRECTORY).join(format!("mariadb.{account}.password"))
-    }
-
-    /// Returns the restricted account and the writer account.
-    pub(super) fn limited_logins(&self) -> [v1::LimitedLogin; 2] {
-        LIMITED_ACCOUNTS.map(|(_, name)| {
-            let from =
-                v1::credential_ref::From::File(self.password_file(name).display().to_string());
-            v1::LimitedLogin {
-                username: name.to_owned(),
-                credential: Some(v1::CredentialRef { from: Some(from) }),
-            }
+    /// Returns the login that creates the limited accounts.
+    pub(super) fn administrator(&self) -> Result<AdministratorLogin> {
+        let file = self.dir.join(SECRETS_DIRECTORY).join("mariadb.admin.password");
+        Ok(AdministratorLogin {
+            username: ADMINISTRATOR_ACCOUNT.to_owned(),
+            password: read_or_create_secret(&file)?,
         })
     }
 
@@ -160,7 +150,7 @@ impl PrivateMariadb<'_> {
         std::fs::rename(&new_dir, self.data_dir()).map_err(|error| file_error(&new_dir, error))
     }
 
-    /// Returns the statements that create the edge's account and the limited accounts.
+    /// Returns the statements that create the edge's account and the administrator's.
     fn accounts_sql(&self) -> Result<String> {
         let MysqlTarget { user, host, password, .. } = self.app_target()?;
         let account = format!("{user}@'{host}'");
@@ -168,18 +158,10 @@ impl PrivateMariadb<'_> {
         sql += &format!("CREATE USER {account} IDENTIFIED BY '{password}';\n");
         sql += &format!("GRANT ALL ON {SHOP_DATABASE}.* TO {account};\n");
 
-        let has_partial_revokes = false;
-        let objects = [grant_object(SHOP_DATABASE, has_partial_revokes)];
-        for (kind, name) in LIMITED_ACCOUNTS {
-            let password = read_or_create_secret(&self.password_file(name))?;
-            for statement in setup_statements(kind, name, &objects) {
-                sql += &format!("{statement};\n");
-            }
-
-            // A new limited account is locked until it has a password.
-            let account = quote_account(name);
-            sql += &format!("ALTER USER {account} IDENTIFIED BY '{password}' ACCOUNT UNLOCK;\n");
-        }
+        let AdministratorLogin { username, password } = self.administrator()?;
+        let account = format!("{username}@'{host}'");
+        sql += &format!("CREATE USER {account} IDENTIFIED BY '{password}';\n");
+        sql += &format!("GRANT ALL ON *.* TO {account} WITH GRANT OPTION;\n");
         Ok(sql)
     }
 

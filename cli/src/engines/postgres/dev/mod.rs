@@ -3,16 +3,16 @@
 mod external;
 mod server;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use writ_model::config::{CA_FILE_TAG, DatabaseEngine, LoginKind};
+use writ_decision::limited_roles::{RoleAction, RoleRequest};
+use writ_model::config::{CA_FILE_TAG, DatabaseEngine};
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
 use self::external::{offers_tls, parse_external_url};
-use self::server::{PrivatePostgres, RESTRICTED_ROLE, WRITER_ROLE};
+use self::server::PrivatePostgres;
 use super::PostgresEngine;
-use super::harden::RoleState;
 use crate::client::AdminClient;
 use crate::dev_support::env::EnvFile;
 use crate::dev_support::state_files::{DevSettings, SECRETS_DIRECTORY};
@@ -21,6 +21,7 @@ use crate::engines::dev::{DevDatabase, EdgePort, EdgeStartup, SHOP_DATABASE, Sam
 use crate::failure::{Failure, Result};
 use crate::pg_client::{self, PgTarget};
 use crate::planes::EdgeFile;
+use crate::role_client::send_request;
 use crate::settings::write_private;
 
 const GUIDE_EXAMPLES: &str = r#"    # A developer reads: personal data is masked.
@@ -70,17 +71,7 @@ impl DevDatabase for PostgresEngine {
         let Some(url) = &settings.database_url else {
             let postgres = PrivatePostgres::new(dir, settings);
             let target = postgres.app_role_target()?;
-            let mut entry =
-                database_entry(target, &postgres.password_file(), v1::UpstreamTls::Disable);
-
-            // Limited roles are created only in the private PostgreSQL.
-            let limited_login = |role: &str| v1::LimitedLogin {
-                username: role.to_owned(),
-                credential: Some(file_credential(&postgres.role_password_file(role))),
-            };
-            entry.restricted = Some(limited_login(RESTRICTED_ROLE));
-            entry.writer = Some(limited_login(WRITER_ROLE));
-            return Ok(entry);
+            return Ok(database_entry(target, &postgres.password_file(), v1::UpstreamTls::Disable));
         };
 
         // If the URL leaves the choice to the server, TLS is required when the server offers it.
@@ -94,7 +85,9 @@ impl DevDatabase for PostgresEngine {
         // The entry does not contain the password. It refers to a file that does.
         let password_file = dir.join(SECRETS_DIRECTORY).join("database.password");
         write_private(&password_file, &target.password)?;
-        Ok(database_entry(target, &password_file, tls))
+
+        // Limited roles are created only in the private PostgreSQL.
+        Ok(v1::Database { no_roles: true, ..database_entry(target, &password_file, tls) })
     }
 
     fn edge_port(&self, settings: &DevSettings) -> EdgePort {
@@ -116,7 +109,6 @@ impl DevDatabase for PostgresEngine {
         };
 
         let startup: Box<dyn EdgeStartup> = Box::new(PostgresStartup {
-            dir: dir.to_owned(),
             settings: settings.clone(),
             administrator: self.edge_target(settings, administrator)?,
             setup_session,
@@ -168,7 +160,6 @@ impl PostgresEngine {
 
 /// The connections that are needed while the edge starts.
 struct PostgresStartup {
-    dir: PathBuf,
     settings: DevSettings,
     /// The way through the edge. The roles of the other sample principals may not exist yet.
     administrator: PgTarget,
@@ -189,20 +180,23 @@ impl EdgeStartup for PostgresStartup {
         check_accepts_queries(&self.administrator, PeerRole::Edge).await
     }
 
-    /// Sets up the restricted role and the writer role of the sample shop.
-    async fn finish(&self) -> Result<()> {
+    async fn set_up_roles(&self) -> Result<()> {
         let Some(setup_session) = &self.setup_session else { return Ok(()) };
         print_progress(
             "PostgreSQL: granting the unmasked columns to the restricted role and the writer role",
         );
 
-        let session = pg_client::connect(&self.administrator, PeerRole::Edge).await?;
-        let restricted = RoleState::read(&session, LoginKind::Restricted, RESTRICTED_ROLE).await?;
-        let writer = RoleState::read(&session, LoginKind::Writer, WRITER_ROLE).await?;
-        let script = RoleState::setup_script(&[restricted, writer]);
+        let report =
+            send_request(&self.administrator, &RoleRequest::new(RoleAction::Apply)).await??;
 
-        let server = PrivatePostgres::new(&self.dir, &self.settings);
-        server.apply_hardening_script(setup_session, script).await
+        // DBAs use the writer role, and see all sessions with it.
+        let is_base_writer = |name: &&String| name.ends_with("_writer");
+        let Some(writer) = report.roles.iter().map(|role| &role.name).find(is_base_writer) else {
+            return Ok(());
+        };
+        let granted =
+            setup_session.batch_execute(&format!("GRANT pg_read_all_stats TO \"{writer}\"")).await;
+        granted.map_err(|error| Failure::other(pg_client::format_error(&error)))
     }
 }
 
@@ -216,7 +210,7 @@ async fn has_tables(target: &PgTarget) -> Result<bool> {
     Ok(!rows.map_err(|e| Failure::other(pg_client::format_error(&e)))?.is_empty())
 }
 
-/// Returns the entry for `target`, without limited logins.
+/// Returns the entry for `target`.
 fn database_entry(target: PgTarget, password_file: &Path, tls: v1::UpstreamTls) -> v1::Database {
     let ca_tag = target.ca.map(|ca| (CA_FILE_TAG.to_owned(), ca.display().to_string()));
     v1::Database {

@@ -19,10 +19,6 @@ use crate::settings::read_or_create_secret;
 const SUPERUSER: &str = "postgres";
 /// The role that the edge logs in with; it owns the shop and is not a superuser.
 const APP_ROLE: &str = "shop_app";
-/// The role that can read the shop's unmasked columns and nothing else.
-pub(super) const RESTRICTED_ROLE: &str = "shop_restricted";
-/// The role that can also change rows.
-pub(super) const WRITER_ROLE: &str = "shop_writer";
 /// The sample's tables and rows.
 const SHOP_SQL: &str = include_str!("../../../../assets/shop.sql");
 
@@ -72,32 +68,12 @@ impl<'a> PrivatePostgres<'a> {
         self.dir.join(SECRETS_DIRECTORY).join("shop_app.password")
     }
 
-    /// The file with the password of the restricted role or the writer role.
-    pub(super) fn role_password_file(&self, role: &str) -> PathBuf {
-        self.dir.join(SECRETS_DIRECTORY).join(format!("{role}.password"))
-    }
-
     /// Connects to the shop as the superuser, and resets its count of sessions. Call this before the edge starts, so that no
     /// connection of `writ dev` itself is reported as one that bypassed Writ.
     pub(super) async fn open_setup_session(&self) -> Result<tokio_postgres::Client> {
         let shop = pg_client::connect_without_tls(&self.superuser_target(SHOP_DATABASE)?).await?;
         shop.batch_execute("SELECT pg_stat_reset()").await.map_err(|e| sample_db_error(&e))?;
         Ok(shop)
-    }
-
-    /// Applies the script of `writ databases harden`, and sets the passwords of its roles.
-    pub(super) async fn apply_hardening_script(
-        &self,
-        shop: &tokio_postgres::Client,
-        mut script: String,
-    ) -> Result<()> {
-        for role in [RESTRICTED_ROLE, WRITER_ROLE] {
-            let password = read_or_create_secret(&self.role_password_file(role))?;
-            script.push_str(&format!("ALTER ROLE {role} PASSWORD '{password}';"));
-        }
-        // DBAs use this role, and see all sessions with it.
-        script.push_str(&format!("GRANT pg_read_all_stats TO {WRITER_ROLE};"));
-        shop.batch_execute(&script).await.map_err(|e| sample_db_error(&e))
     }
 
     /// Returns the target for a direct connection to the shop, as the edge's login role.
@@ -245,11 +221,11 @@ impl<'a> PrivatePostgres<'a> {
         let root_target = self.superuser_target("postgres")?;
         let root = pg_client::connect_without_tls(&root_target).await?;
 
-        // The edge logs in with this role.
+        // The edge logs in with this role. It creates a limited role when a new policy needs one.
         let password = read_or_create_secret(&self.password_file())?;
         if !has_rows(&root, "SELECT 1 FROM pg_roles WHERE rolname = 'shop_app'").await? {
             let create_role = format!(
-                "CREATE ROLE {APP_ROLE} LOGIN NOSUPERUSER NOCREATEROLE NOCREATEDB PASSWORD '{password}'; \
+                "CREATE ROLE {APP_ROLE} LOGIN NOSUPERUSER CREATEROLE NOCREATEDB PASSWORD '{password}'; \
                  GRANT pg_monitor, pg_signal_backend TO {APP_ROLE}"
             );
             execute(&root, &create_role).await?;

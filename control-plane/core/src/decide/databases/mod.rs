@@ -3,9 +3,10 @@
 pub(super) mod classifications;
 
 use writ_model::config::{
-    CA_FILE_TAG, ConnectionPooling, Database, Environment, LoginKind, POOL_SIZE_MAX, UpstreamTls,
+    CA_FILE_TAG, ConnectionPooling, Database, Environment, POOL_SIZE_MAX, UpstreamTls,
 };
 use writ_model::database_reference::qualified_name;
+use writ_model::limited_role::RoleSettings;
 use writ_model::role::ROLE_RULES_MAX;
 use writ_model::{DatabaseKey, EnvironmentName};
 
@@ -99,23 +100,28 @@ pub(super) fn require_environment(
     })
 }
 
-fn check_restricted_or_writer_role(database: &Database, kind: LoginKind) -> Result<(), Refusal> {
-    let Some(login) = database.limited_login(kind) else { return Ok(()) };
-    let is_shared = |other: LoginKind| {
-        other != kind
-            && database.limited_login(other).is_some_and(|it| it.username == login.username)
-    };
-    let what = format!("the {}", kind.as_str());
-    let problem = if login.username.is_empty() || login.username == database.username {
-        "must differ from the role that the edge logs in with"
-    } else if LoginKind::LIMITED.into_iter().any(is_shared) {
-        "cannot also be its writer role"
+fn check_role_settings(database: &Database) -> Result<(), Refusal> {
+    let Some(settings) = &database.limited_roles else { return Ok(()) };
+    let bytes_max = RoleSettings::prefix_bytes_max(database.engine);
+    let is_valid_prefix = (1..=bytes_max).contains(&settings.prefix.len())
+        && settings.prefix.chars().all(RoleSettings::is_prefix_character);
+
+    let problem = if !is_valid_prefix {
+        format!(
+            "need a --role-prefix of 1 to {bytes_max} lower-case letters, digits and underscores"
+        )
+    } else if settings.kind_of_role(&database.username).is_some() {
+        format!("would include the main login {}; choose another --role-prefix", database.username)
     } else if !database.roles.is_empty() {
-        "cannot be combined with --role; limit the privileges of those roles instead"
+        "cannot be combined with --role; limit the privileges of those roles instead".to_owned()
+    } else if settings.secret.is_none() && database.credential.is_rotated_automatically() {
+        "cannot derive their passwords from a credential that changes. Name a secret with --role-secret-file, \
+         let them use tokens with --role-secret-from rds-iam, or pass --no-roles"
+            .to_owned()
     } else {
-        return check_length(&what, &login.username);
+        return Ok(());
     };
-    Err(Refusal::Invalid(format!("{what} of database {} {problem}", database.name)))
+    Err(Refusal::Invalid(format!("the limited roles of database {} {problem}", database.name)))
 }
 
 /// Refuses the settings that the database's engine does not support, so that none is ignored (C9).
@@ -187,9 +193,7 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
             database.name
         )));
     }
-    for kind in LoginKind::LIMITED {
-        check_restricted_or_writer_role(database, kind)?;
-    }
+    check_role_settings(database)?;
 
     // The key identifies the database in the state. An existing database keeps its key and its
     // engine, and identical settings need no event.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use writ_decision::limited_roles::LimitedRole;
 use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
 use writ_enforcement::cache::budget::{CacheBudget, SharedCacheUsage};
 use writ_enforcement::cache::{DECISION_OVERHEAD_BYTES, DecisionCache};
@@ -46,7 +47,7 @@ pub struct DatabaseState {
     pub catalog: Arc<Catalog>,
     /// The classifications of its columns.
     pub known_columns: Arc<KnownColumns>,
-    /// The privileges of its restricted role and its writer role.
+    /// The privileges of its limited roles.
     pub roles: LimitedRoles,
     /// The time at which the catalog last changed.
     pub(super) catalog_changed_at: Timestamp,
@@ -213,7 +214,7 @@ impl DatabaseState {
         )?;
 
         if login != LoginKind::Main {
-            masks.restrict_to_limited_role();
+            masks.mark_for_limited_role();
         }
         Ok(masks)
     }
@@ -317,8 +318,8 @@ pub(super) struct DecisionScope {
     pub(super) masked_tags: OnceLock<BTreeSet<usize>>,
     /// The values to redact from messages sent by code in the database.
     pub(super) redaction_rules: OnceLock<Option<Arc<RedactionRules>>>,
-    /// The login for new sessions. Only the scope of the main login without names has it.
-    pub(super) chosen_login: OnceLock<LoginKind>,
+    /// The role for new sessions, or `None` for the main login. Only the scope of the main login without names has it.
+    pub(super) chosen_role: OnceLock<Option<Arc<LimitedRole>>>,
     /// The indexed columns, if the principal's results are indexed.
     pub(super) disclosures: OnceLock<Option<DisclosureScope>>,
     decisions: Mutex<ScopeDecisions>,
@@ -452,7 +453,7 @@ impl DecisionScope {
             masks,
             masked_tags: Default::default(),
             redaction_rules: Default::default(),
-            chosen_login: Default::default(),
+            chosen_role: Default::default(),
             disclosures: Default::default(),
             decisions,
         }

@@ -17,7 +17,8 @@ const CHECK_BEFORE_RETRY_HINT: &str =
 pub(super) fn ddl_race_error(decision: &PostgresDecision, undone: bool) -> DiagnosticMessage {
     let facts = &decision.facts;
     let changes = !undone
-        && (facts.may_run_user_code(crate::ENGINE) || facts.kinds.iter().any(|kind| kind.is_modifying()));
+        && (facts.may_run_user_code(crate::ENGINE)
+            || facts.kinds.iter().any(|kind| kind.is_modifying()));
     // Drivers retry serialization failures automatically, which is unsafe if changes may have been
     // applied.
     let code = if changes { sqlstate::OUTCOME_UNKNOWN } else { sqlstate::SERIALIZATION_FAILURE };

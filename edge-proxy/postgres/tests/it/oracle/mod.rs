@@ -9,9 +9,13 @@ mod session_state;
 use std::collections::BTreeMap;
 
 use generate::Generator;
+use writ_decision::limited_roles::LimitedRole;
 use writ_edge_postgres::catalog::{CATALOG_QUERY, parse_catalog};
-use writ_edge_postgres::policy_gate::hardening::{ReadableColumns, RolePlan, privileges_query};
-use writ_model::config::LoginKind;
+use writ_edge_postgres::policy_gate::hardening::{
+    ReadableColumns, RolePlan, ServerRoles, privileges_query,
+};
+use writ_model::config::{Database, LoginKind};
+use writ_model::limited_role::RoleSettings;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
 use writ_postgres::{NameContext, Rewrite, analyze, convert_to_escape_strings};
@@ -38,7 +42,8 @@ const MASKED: [(&str, &str); 5] = [
     ("visits", "ssn"),
     ("visits_low", "ssn"),
 ];
-const ROLE: &str = "restricted";
+const ROLE_PREFIX: &str = "shop";
+const ROLE: &str = "shop_restricted";
 const PERMISSION_DENIED: &str = "42501";
 /// The number of statements generated per batch.
 const BATCH: usize = 1_000;
@@ -53,6 +58,14 @@ fn ordinary_masks() -> ColumnMasks {
     masks
 }
 
+fn entry() -> Database {
+    Database { username: "postgres".to_owned(), ..writ_testkit::config::shop() }
+}
+
+fn role_settings(prefix: &str) -> RoleSettings {
+    RoleSettings { prefix: prefix.to_owned(), secret: None }
+}
+
 struct World {
     server: PostgresServer,
     masks: ColumnMasks,
@@ -63,7 +76,8 @@ impl World {
         let server = PostgresServer::start();
         assert_eq!(server.run_script(SCHEMA), "");
         let mut masks = ordinary_masks();
-        masks.restrict_to_limited_role();
+        masks.replace_with_constants();
+        masks.mark_for_limited_role();
         let world = Self { server, masks };
         // The role may write too, so that its read privileges also judge statements that write. It also gets what is not masked
         // and the script leaves out: a view's other columns, and the remaining system columns.
@@ -82,15 +96,24 @@ impl World {
         parse_catalog(json.trim()).expect("a catalog")
     }
 
-    fn with_plan<T>(&self, kind: LoginKind, name: &str, with: impl FnOnce(RolePlan<'_>) -> T) -> T {
-        let json = self.server.run_script(&format!("{};", privileges_query(name, "postgres")));
+    /// Calls `with` with the plan of the restricted role whose name starts with `prefix`.
+    fn with_plan<T>(&self, prefix: &str, with: impl FnOnce(RolePlan<'_>) -> T) -> T {
+        let role = &LimitedRole::base(&role_settings(prefix), LoginKind::Restricted);
+        let json = self.server.run_script(&format!("{};", privileges_query(&entry(), role)));
         let privileges = &serde_json::from_str(&json).expect(&json);
         let readable = &ReadableColumns::with_masks(&self.catalog(), &self.masks);
-        with(RolePlan { kind, name, readable, privileges })
+        with(RolePlan { role, readable, inherited: None, privileges })
     }
 
     fn role_script(&self) -> String {
-        self.with_plan(LoginKind::Restricted, ROLE, |plan| RolePlan::setup_script(&[plan]))
+        let query = ServerRoles::query(&entry(), &role_settings(ROLE_PREFIX));
+        let json = self.server.run_script(&format!("{query};"));
+        let server: ServerRoles = serde_json::from_str(&json).expect(&json);
+
+        self.with_plan(ROLE_PREFIX, |plan| {
+            let creation = server.creation_sql(&entry(), plan.role, false);
+            format!("BEGIN;\n{creation}\n{}\nCOMMIT;\n", plan.grants_sql())
+        })
     }
 
     /// Returns what the edge forwards under the default policy, or `None` if it refuses.
@@ -305,31 +328,30 @@ fn a_role_needs_no_privilege_on_a_column_with_a_constant_mask() {
 #[test]
 fn role_check_reports_missing_and_excess_privileges() {
     let world = World::start();
-    let check = |role: &str| {
-        let problems =
-            world.with_plan(LoginKind::Restricted, role, |plan| plan.find_role_problems());
+    let check = |prefix: &str| {
+        let problems = world.with_plan(prefix, |plan| plan.find_role_problems());
         problems
             .iter()
             .map(|it| format!("{}|{}", it.kind, it.object))
             .collect::<Vec<_>>()
             .join(", ")
     };
-    assert_eq!(check("nobody"), "no_role|nobody");
-    assert!(check(ROLE).contains("excess|public.customers"));
+    assert_eq!(check("nobody"), "no_role|nobody_restricted");
+    assert!(check(ROLE_PREFIX).contains("excess|public.customers"));
     let script = world.role_script();
     assert_eq!(
         world.server.run_script(&format!("{script}{script}")),
         "",
         "it can be applied again"
     );
-    assert_eq!(check(ROLE), "");
+    assert_eq!(check(ROLE_PREFIX), "");
     let drift = format!(
         "GRANT SELECT (ssn) ON customers TO {ROLE}; GRANT SELECT (name) ON contacts TO PUBLIC; ALTER TABLE products ADD size int;
          ALTER FUNCTION peek SECURITY DEFINER; ALTER ROLE {ROLE} BYPASSRLS; GRANT pg_monitor TO {ROLE};
          ALTER TABLE orders RENAME TO purchases;"
     );
     assert_eq!(world.server.run_script(&drift), "");
-    let found = check(ROLE);
+    let found = check(ROLE_PREFIX);
     for problem in [
         "reads_masked|public.customers.ssn",
         "reads_masked|public.contacts.name",
@@ -344,5 +366,5 @@ fn role_check_reports_missing_and_excess_privileges() {
         world.server.run_script(&script).contains("does not exist"),
         "a table has been renamed"
     );
-    assert_eq!(check(ROLE), found, "a script that fails changes nothing");
+    assert_eq!(check(ROLE_PREFIX), found, "a script that fails changes nothing");
 }

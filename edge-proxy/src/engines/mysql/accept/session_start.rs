@@ -138,7 +138,7 @@ impl MysqlAcceptor {
         login.begin_deployment(&admitted.identity, &admitted.database).await?;
 
         // Connect with the database account that policy chose, and apply the session's settings.
-        let account = gate.account_name().to_owned();
+        let account = gate.account_name();
         let profile =
             admitted.session_profile(origin, gate.authorization().actor(), application, account);
         let server_login = login_request_for_server(request, &profile);
@@ -215,11 +215,22 @@ async fn connect_to_server(
     };
 
     apply_default_database(served, &mut request);
-    let target = served
-        .connect_target_for_login(login)
-        .ok_or_else(|| log_and_refuse(&"the account is not configured"))?;
+    let account = served.login_of_kind(login);
+    let target = account.target();
     let mut server = MysqlConnection::open(target, &request).await.map_err(|error| {
-        refusal_for_bad_request(served, &request, &error).unwrap_or_else(|| log_and_refuse(&error))
+        let refusal =
+            refusal_for_bad_request(served, &request, &error).unwrap_or_else(|| log_and_refuse(&error));
+        if login == LoginKind::Main || !error.is_credential_rejection() {
+            return refusal;
+        }
+
+        let name = &entry.name;
+        let reason = format!(
+            "this session must use the account {} of the database {name}, and that account cannot log in",
+            target.database.username
+        );
+        let hint = format!("ask an administrator to run `writ databases harden {name} --apply`");
+        ClientRefusal::new(sqlstate::UPSTREAM_UNREACHABLE, reason, hint)
     })?;
 
     // A limited account protects data only if it has no more privileges than its kind allows. A

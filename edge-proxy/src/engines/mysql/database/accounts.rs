@@ -1,66 +1,181 @@
 //! Creates and checks the limited accounts of a MySQL database (E9).
 
-use writ_edge_mysql::accounts::{
-    AccountGrants, AccountProblem, AccountReport, GRANTS_QUERY, grant_object, quote_account,
+use writ_decision::limited_roles::{
+    LimitedRole, RoleAction, RoleProblem, RoleReport, RoleRequest, RoleSetupError,
 };
-use writ_model::config::{CredentialRef, Database, LimitedLogin, LoginKind};
+use writ_edge_mysql::accounts::{
+    AccountGrants, GRANTS_QUERY, grant_object, quote_account, setup_statements,
+};
+use writ_model::config::LoginKind;
 
 use super::MysqlReadError;
-use crate::database::role_setup::RoleSetupError;
+use super::served::MysqlDatabase;
+use crate::database::role_setup::{DatabaseLogin, RoleManager, role_settings, role_status};
 use crate::engines::mysql::upstream::{MysqlConnection, MysqlQueryError};
-use crate::upstream::{ConnectTarget, CredentialSources, read_password};
+use crate::upstream::{ConnectTarget, read_password};
 
 /// Selects the databases of users that the current account can see.
 const SCHEMAS_QUERY: &str = "SELECT schema_name FROM information_schema.schemata \
     WHERE schema_name NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') ORDER BY 1";
 /// The errors of a statement for which the account lacks a privilege.
 const ACCESS_DENIED_ERRORS: [u16; 6] = [1044, 1045, 1142, 1227, 1269, 1410];
+/// The error of `CREATE USER` for an account that exists.
+const ACCOUNT_EXISTS_ERROR: u16 = 1396;
+/// The end of the script, which cannot have the passwords: the server accepts no hash that every version understands.
+const SCRIPT_END: &str = "-- The accounts stay locked until `writ databases harden --apply --take-over` sets their passwords.\n";
 
-/// Logs in with each of the database's accounts, and reports the problems with its privileges.
-///
-/// `main` is the edge's main account. The optional "limited" accounts have fewer privileges, so
-/// that the server itself restricts the sessions that use them.
-pub(crate) async fn read_account_report(
-    main: ConnectTarget<'_>,
-) -> Result<AccountReport, MysqlReadError> {
-    // Read the server's schemas and the main account's grants.
-    let mut connection = MysqlConnection::open_internal(main, "").await?;
+#[async_trait::async_trait]
+impl RoleManager for MysqlDatabase {
+    async fn answer_role_request(
+        &self,
+        request: RoleRequest,
+    ) -> Result<RoleReport, RoleSetupError> {
+        let creator = match &request.administrator {
+            Some(administrator) => self.login_as_administrator(administrator),
+            None => self.login_as(None),
+        };
+        let objects = read_grant_objects(self.main_login_target()).await.map_err(setup_error)?;
+        let mut report = self.check_accounts(&creator, &objects).await.map_err(setup_error)?;
+
+        match request.action {
+            RoleAction::Plan | RoleAction::Check => {}
+            RoleAction::Script => {
+                for role in self.limited_accounts() {
+                    let statements = setup_statements(role.kind, &role.name, &objects);
+                    report.script.extend(statements.iter().map(|it| format!("{it};\n")));
+                }
+                report.script.push_str(SCRIPT_END);
+            }
+            RoleAction::Apply if !self.has_limited_roles() => {
+                let reason = "this edge's entry for the database has no roles yet; try again";
+                return Err(RoleSetupError::failed(reason));
+            }
+            RoleAction::Apply if report.problems.is_empty() => {}
+            RoleAction::Apply => {
+                for (role, status) in self.limited_accounts().iter().zip(&report.roles) {
+                    // MySQL cannot mark an account. One that accepts the derived password is this database's.
+                    let may_exist = status.exists || request.takes_over;
+                    self.set_up_account(&creator, role, &objects, may_exist).await?;
+                }
+                report = self.check_accounts(&creator, &objects).await.map_err(setup_error)?;
+            }
+        }
+        Ok(report)
+    }
+}
+
+impl MysqlDatabase {
+    /// Returns the restricted account and the writer account. They have privileges on whole schemas.
+    fn limited_accounts(&self) -> [LimitedRole; 2] {
+        let settings = role_settings(self.database());
+        LoginKind::LIMITED.map(|kind| LimitedRole::base(&settings, kind))
+    }
+
+    /// Logs in with each of the database's accounts, and reports the problems with its privileges on `objects`.
+    async fn check_accounts(
+        &self,
+        creator: &DatabaseLogin,
+        objects: &[String],
+    ) -> Result<RoleReport, MysqlReadError> {
+        let main_grants = read_grants(self.main_login_target()).await?;
+        let creator_grants = read_grants(creator.target()).await?;
+        let mut report = RoleReport {
+            may_create_roles: AccountGrants::new("", &creator_grants).may_create_accounts(),
+            main_login_problems: AccountGrants::new(&self.database().username, &main_grants)
+                .main_login_problems(),
+            ..RoleReport::default()
+        };
+
+        for role in self.limited_accounts() {
+            let rows = read_grants(self.login_as(Some(&role.name)).target()).await;
+            report.roles.push(role_status(&role, "", rows.is_ok()));
+            match rows {
+                Ok(rows) => {
+                    let grants = AccountGrants::new(&role.name, &rows);
+                    report.problems.extend(grants.excess_privileges(role.kind));
+                    report.problems.extend(grants.missing_privileges(role.kind, objects));
+                }
+                Err(error) => report.problems.push(RoleProblem {
+                    role: role.name,
+                    kind: "no_login".to_owned(),
+                    object: "login".to_owned(),
+                    description: format!("cannot log in: {error}"),
+                }),
+            }
+        }
+        Ok(report)
+    }
+
+    /// Creates an account, or resets its privileges and its password if `may_exist` is set.
+    async fn set_up_account(
+        &self,
+        creator: &DatabaseLogin,
+        role: &LimitedRole,
+        objects: &[String],
+        may_exist: bool,
+    ) -> Result<(), RoleSetupError> {
+        let account = quote_account(&role.name);
+        let login = self.login_as(Some(&role.name));
+
+        // The account gets its password first, so that it is known as this database's if a grant fails. A cloud
+        // provider's plugin authenticates an account without a derived password, and none is left open without one.
+        let unlock = if login.has_derived_password() {
+            let password = read_password(login.target()).await.map_err(RoleSetupError::failed)?;
+            format!("IDENTIFIED BY '{}' ACCOUNT UNLOCK", password.expose())
+        } else if login.target().database.credential.issues_tokens() && may_exist {
+            "ACCOUNT UNLOCK".to_owned()
+        } else {
+            return Err(RoleSetupError::Failed(format!(
+                "{account} has no secret for its password. Add the database with --role-secret-file, or create the account \
+                 with the cloud provider's plugin and run `harden --apply --take-over`"
+            )));
+        };
+
+        let if_missing = if may_exist { " IF NOT EXISTS" } else { "" };
+        let mut statements = vec![
+            format!("CREATE USER{if_missing} {account} ACCOUNT LOCK"),
+            format!("ALTER USER {account} {unlock}"),
+        ];
+        statements.extend(setup_statements(role.kind, &role.name, objects));
+        run_statements(creator.target(), &statements).await.map_err(|error| match error_number(&error) {
+            Some(ACCOUNT_EXISTS_ERROR) if !may_exist => RoleSetupError::Failed(format!(
+                "the account {account} exists, and does not accept Writ's password. Add the database with another \
+                 --role-prefix, or let Writ reset that account with `harden --apply --take-over`"
+            )),
+            Some(_) | None => setup_error(error),
+        })
+    }
+}
+
+fn error_number(error: &MysqlReadError) -> Option<u16> {
+    let MysqlReadError::Query(MysqlQueryError::Server(packet)) = error else { return None };
+    Some(packet.number)
+}
+
+fn setup_error(error: MysqlReadError) -> RoleSetupError {
+    match &error {
+        MysqlReadError::Query(MysqlQueryError::Server(packet))
+            if ACCESS_DENIED_ERRORS.contains(&packet.number) =>
+        {
+            RoleSetupError::NotPermitted(format!(
+                "the login may not set up the accounts: {}",
+                packet.message
+            ))
+        }
+        _ => RoleSetupError::failed(error),
+    }
+}
+
+/// Returns each database that a login can use, as the object of a `GRANT`.
+async fn read_grant_objects(target: ConnectTarget<'_>) -> Result<Vec<String>, MysqlReadError> {
+    let mut connection = MysqlConnection::open_internal(target, "").await?;
     let revokes_setting = connection.query("SHOW GLOBAL VARIABLES LIKE 'partial_revokes'").await?;
     let has_partial_revokes =
         revokes_setting.iter().any(|row| row.last().is_some_and(|value| value == "ON"));
     let schemas = connection.query(SCHEMAS_QUERY).await?;
-    let grants = connection.query(GRANTS_QUERY).await?;
     connection.close().await;
 
-    // Name each schema as a GRANT does, which depends on the `partial_revokes` setting.
-    let objects =
-        schemas.iter().flatten().map(|schema| grant_object(schema, has_partial_revokes)).collect();
-    let mut report = AccountReport {
-        objects,
-        main: AccountGrants::new(&main.database.username, &grants).main_login_problems(),
-        limited: Vec::new(),
-    };
-
-    // Each limited account must have exactly the privileges that its kind needs.
-    for kind in LoginKind::LIMITED {
-        let Some(login) = main.database.limited_login(kind) else { continue };
-        let database = main.database.with_login(login);
-        let target = ConnectTarget { database: &database, ..main };
-        match read_grants(target).await {
-            Ok(rows) => {
-                let grants = AccountGrants::new(&login.username, &rows);
-                report.limited.extend(grants.excess_privileges(kind));
-                report.limited.extend(grants.missing_privileges(kind, &report.objects));
-            }
-            Err(error) => report.limited.push(AccountProblem {
-                account: login.username.clone(),
-                object: "login".to_owned(),
-                description: format!("cannot log in: {error}"),
-            }),
-        }
-    }
-
-    Ok(report)
+    Ok(schemas.iter().flatten().map(|schema| grant_object(schema, has_partial_revokes)).collect())
 }
 
 async fn read_grants(target: ConnectTarget<'_>) -> Result<Vec<Vec<String>>, MysqlReadError> {
@@ -70,61 +185,14 @@ async fn read_grants(target: ConnectTarget<'_>) -> Result<Vec<Vec<String>>, Mysq
     Ok(rows)
 }
 
-/// Runs `statements` as the login of `admin`, and gives each account the password that its credential source has.
-pub async fn set_up_accounts(
-    admin: &Database,
-    credentials: &CredentialSources,
+async fn run_statements(
+    target: ConnectTarget<'_>,
     statements: &[String],
-    logins: &[&LimitedLogin],
-) -> Result<(), RoleSetupError> {
-    let result = run_account_setup(admin, credentials, statements, logins).await;
-
-    result.map_err(|error| match &error {
-        MysqlReadError::Query(MysqlQueryError::Server(it))
-            if ACCESS_DENIED_ERRORS.contains(&it.number) =>
-        {
-            RoleSetupError::NotPermitted(error.to_string())
-        }
-        _ => RoleSetupError::Failed(error.to_string()),
-    })
-}
-
-/// Runs the `statements` that set up the limited accounts, as `admin`. Then sets the password of
-/// each of the `logins`, and unlocks it.
-async fn run_account_setup(
-    admin: &Database,
-    credentials: &CredentialSources,
-    statements: &[String],
-    logins: &[&LimitedLogin],
 ) -> Result<(), MysqlReadError> {
-    let admin_target = ConnectTarget { database: admin, credentials };
-    let mut connection = MysqlConnection::open_internal(admin_target, "").await?;
-    // Without backslash escapes, doubling the quotes is enough to escape a password.
-    connection.query("SET sql_mode = 'NO_BACKSLASH_ESCAPES'").await?;
+    let mut connection = MysqlConnection::open_internal(target, "").await?;
     for statement in statements {
         connection.query(statement).await?;
     }
-
-    for login in logins {
-        let target = ConnectTarget { database: &admin.with_login(login), credentials };
-        let identified_by = match login.credential {
-            // The cloud provider's plugin authenticates such an account.
-            CredentialRef::Cloud(_) => String::new(),
-            _ => {
-                let password = read_password(target).await?;
-                let escaped = password.expose().replace('\'', "''");
-                format!(" IDENTIFIED BY '{escaped}'")
-            }
-        };
-
-        let account = quote_account(&login.username);
-        let unlock = format!("ALTER USER {account}{identified_by} ACCOUNT UNLOCK");
-        connection.query(unlock).await?;
-
-        // Check that the account can log in.
-        read_grants(target).await?;
-    }
-
     connection.close().await;
     Ok(())
 }

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use writ_decision::limited_roles::{RoleAction, RoleRequest};
 use writ_edge_mysql::MysqlStateSource;
 use writ_enforcement::deployment::{DatabaseSnapshot, SAMPLE_ROWS, UsedColumns, VALUE_CHARS_MIN};
 use writ_model::ColumnRef;
 use writ_mysql::quote_name;
 
-use super::accounts::read_account_report;
 use super::served::MysqlDatabase;
 use super::{CATALOG_TIMEOUT_SECONDS, open_reader, read_listing};
 use crate::database::deployment::{DeploymentConnections, DeploymentReader};
 use crate::database::registry::served::refresh_database;
+use crate::database::role_setup::RoleManager;
 
 /// Returns a query for the hashes of a column's first values, in the form that [`DatabaseSnapshot::add_samples`] takes.
 /// A copy may differ in case.
@@ -80,15 +81,13 @@ impl DeploymentReader for MysqlDatabase {
     }
 
     async fn read_login_problems(&self) -> Result<Option<BTreeSet<String>>, String> {
-        if !self.has_limited_logins() {
+        if !self.has_limited_roles() {
             return Ok(None);
         }
-        let problems = read_account_report(self.main_login_target())
-            .await
-            .map_err(|it| it.to_string())?
-            .limited;
+        let report = self.answer_role_request(RoleRequest::new(RoleAction::Check)).await;
+        let problems = report.map_err(|it| it.to_string())?.problems;
         let lines =
-            problems.iter().map(|it| format!("{}, {}: {}", it.account, it.object, it.description));
+            problems.iter().map(|it| format!("{}, {}: {}", it.role, it.object, it.description));
         Ok(Some(lines.map(|it| it.replace(char::is_control, "?")).collect()))
     }
 }

@@ -1,7 +1,7 @@
 //! Reads the catalog of a MySQL or MariaDB server. The server has no cheap fingerprint of its definitions, so each poll
 //! reads all of them.
 
-pub(crate) mod accounts;
+mod accounts;
 mod deployments;
 pub(crate) mod estimate;
 mod row_peaks;
@@ -156,7 +156,7 @@ impl MysqlCatalogSource {
                 outcome => return outcome,
             }
         }
-        let target = ConnectTarget { database: &self.database, credentials: &self.credentials };
+        let target = ConnectTarget::new(&self.database, &self.credentials);
         let mut connection =
             open_reader(target, &self.database.dbname, CATALOG_TIMEOUT_SECONDS).await?;
         let limit = connection.query(CONNECTION_LIMIT_QUERY).await?;

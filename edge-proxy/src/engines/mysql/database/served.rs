@@ -10,13 +10,14 @@ use writ_edge_mysql::{MysqlDatabaseState, MysqlStateSource};
 use writ_enforcement::screening::ValueDetector;
 use writ_enforcement::usage::ledger::UsageLedger;
 use writ_enforcement::{ApprovedTemplate, CatalogFreshness, InputSource};
-use writ_model::config::ColumnClassification;
+use writ_model::config::{ColumnClassification, LoginKind};
 use writ_model::{Catalog, Timestamp};
 
 use super::start_watching;
 use crate::database::DatabaseView;
 use crate::database::registry::served::ServedDatabase;
 use crate::database::registry::{AppliedConfig, DatabaseHandle, DatabaseSetup};
+use crate::database::role_setup::{DatabaseLogin, role_settings};
 
 /// A MySQL or MariaDB database that this edge serves.
 pub(crate) struct MysqlDatabase {
@@ -38,6 +39,16 @@ impl MysqlDatabase {
             handle: DatabaseHandle::new(setup, watcher),
             state: ArcSwapOption::empty(),
         })
+    }
+
+    /// Returns the login of a session's account.
+    pub(crate) fn login_of_kind(&self, kind: LoginKind) -> DatabaseLogin {
+        match kind {
+            LoginKind::Main => self.login_as(None),
+            LoginKind::Writer | LoginKind::Restricted => {
+                self.login_as(Some(&role_settings(self.database()).base_role_name(kind)))
+            }
+        }
     }
 }
 

@@ -1,7 +1,5 @@
 //! Executes the effects that a MySQL session's core requests.
 
-use std::sync::Arc;
-
 use writ_edge_mysql::MysqlEffect;
 use writ_enforcement::StopRequest;
 use writ_mysql::KillStatement;
@@ -49,14 +47,11 @@ impl MysqlTask {
     }
 
     fn cancel_on_server(&self) {
-        let database = Arc::clone(&self.database);
         let events = self.supervisor.events.clone();
         let id = self.server.connection_id;
-        let login = self.server.login;
+        let login = self.database.login_of_kind(self.server.login);
         self.supervisor.services.background_runtime.spawn(async move {
-            if let Some(target) = database.connect_target_for_login(login)
-                && let Err(reason) = kill_query(target, id).await
-            {
+            if let Err(reason) = kill_query(login.target(), id).await {
                 tracing::warn!(%reason, "could not cancel a statement");
             }
             events.reply(EffectReply::CancelSent);

@@ -13,7 +13,6 @@ use writ_mysql::EdgeCall;
 
 use super::MysqlTask;
 use crate::database::registry::DatabaseHandle;
-use crate::engines::mysql::database::accounts::read_account_report;
 use crate::engines::mysql::database::read_catalog_snapshot;
 use crate::engines::mysql::upstream::MysqlConnection;
 use crate::supervision::FINAL_FLUSH_TIMEOUT;
@@ -96,9 +95,6 @@ impl MysqlTask {
             let document = match call {
                 EdgeCall::CatalogSnapshot => {
                     read_catalog_snapshot(target).await.map(|it| serde_json::to_string(&it))
-                }
-                EdgeCall::AccountReport => {
-                    read_account_report(target).await.map(|it| serde_json::to_string(&it))
                 }
                 EdgeCall::SessionLogin => Ok(Ok(login.to_string())),
             };

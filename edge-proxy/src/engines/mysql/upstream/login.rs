@@ -10,7 +10,7 @@ use writ_edge_mysql::wire::handshake::{
 };
 use writ_edge_mysql::wire::reply::{ReplyPart, ReplyReader};
 use writ_model::Secret;
-use writ_model::config::{CredentialRef, Database, UpstreamTls};
+use writ_model::config::{Database, UpstreamTls};
 
 use super::MysqlConnection;
 use super::packets::PacketStream;
@@ -105,9 +105,10 @@ pub(super) async fn log_in(
     let greeting =
         Greeting::parse(&payload).ok_or_else(|| unexpected_packet_error(database, &payload))?;
 
-    let password = match database.credential {
-        CredentialRef::None => Secret::new(String::new()),
-        _ => used.password(target).await?,
+    let password = if target.has_password() {
+        used.password(target).await?
+    } else {
+        Secret::new(String::new())
     };
     answer_first_challenge(database, &greeting, &password, &mut request)?;
 

@@ -6,13 +6,12 @@ use writ_edge_postgres::gate::DdlWatch;
 use writ_edge_postgres::gate::approval_support::ApprovalSupport;
 use writ_edge_postgres::policy_gate::PolicyGate;
 use writ_model::PrincipalId;
-use writ_model::config::LoginKind;
 
 use super::mask_settings::{mask_parameters, planner_settings_for_masking};
 use crate::database::registry::DatabaseHandle;
 use crate::engines::postgres::database::served::PostgresDatabase;
 use crate::engines::postgres::database::session_connection::{
-    LOGIN_KIND_PARAMETER, ROLE_PARAMETER, connect, login_failed_refusal, pool_acquire_refusal,
+    LIMITED_ROLE_PARAMETER, ROLE_PARAMETER, connect, login_failed_refusal, pool_acquire_refusal,
     set_role_failed_refusal,
 };
 use crate::engines::postgres::session::{PooledLink, UpstreamLink};
@@ -32,15 +31,15 @@ pub(super) fn principal_startup_parameters(
         // It could read the key, which also masks other databases.
         return Vec::new();
     }
-    if gate.login_kind() != LoginKind::Main {
-        // Its masks are constants, so it needs no key.
-        let without_key = planner_settings_for_masking(gate.has_masked_data());
-        let login = format!(
-            "{} {:?}",
-            gate.login_kind().as_str(),
-            gate.state().roles.version(gate.login_kind())
-        );
-        return without_key.chain([(LOGIN_KIND_PARAMETER.to_owned(), login)]).collect();
+    if let Some(role) = gate.limited_role() {
+        // Only a session that computes a keyed mask gets the key.
+        let mut parameters: Vec<_> = match role.access.needs_mask_key() {
+            true => mask_parameters(mask_key, gate.has_masked_data()).collect(),
+            false => planner_settings_for_masking(gate.has_masked_data()).collect(),
+        };
+        let login = format!("{} {:?}", role.name, gate.state().roles.version(&role.name));
+        parameters.push((LIMITED_ROLE_PARAMETER.to_owned(), login));
+        return parameters;
     }
     let role = gate.role().map(|role| (ROLE_PARAMETER.to_owned(), role.to_owned()));
     mask_parameters(mask_key, gate.has_masked_data()).chain(role).collect()
@@ -54,25 +53,23 @@ pub(super) fn verify_server_reported_role(
     served: &DatabaseHandle,
 ) -> Result<(), ClientRefusal> {
     let database = served.database();
-    match (gate.role(), database.limited_login(gate.login_kind())) {
+    match (gate.role(), gate.limited_role()) {
         (Some(role), _) if role != database_role => Err(set_role_failed_refusal(
             database.name.as_str(),
             "the server reports a different role",
         )),
-        (_, Some(login)) if !database.with_login(login).logs_in_as(database_role) => {
-            Err(login_failed_refusal(
-                served,
-                gate.login_kind(),
-                &format!("the session has role {database_role}"),
-            ))
-        }
+        (_, Some(role)) if role.name != database_role => Err(login_failed_refusal(
+            served,
+            role,
+            &format!("the session has role {database_role}"),
+        )),
         _ => Ok(()),
     }
 }
 
 /// Returns the startup parameters with which a session of the writer role connects to the main login.
 pub(super) fn main_login_parameters(parameters: &[(String, String)]) -> Vec<(String, String)> {
-    parameters.iter().filter(|(name, _)| name != LOGIN_KIND_PARAMETER).cloned().collect()
+    parameters.iter().filter(|(name, _)| name != LIMITED_ROLE_PARAMETER).cloned().collect()
 }
 
 /// Links a new session to its database, and returns the server's greeting: the parameters and name

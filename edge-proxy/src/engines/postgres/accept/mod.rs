@@ -9,6 +9,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use writ_audit::SessionProfile;
+use writ_decision::limited_roles::ROLES_APPLICATION_NAME;
 use writ_edge_postgres::auth::scram;
 use writ_edge_postgres::policy_gate::{DatabaseStateSource, PolicyGate};
 use writ_edge_postgres::wire::startup::StartupMessage;
@@ -37,7 +38,7 @@ use crate::identity::verified::VerifiedIdentity;
 use crate::limits::LimitKind;
 use crate::login::delegation::ClientOrigin;
 use crate::login::{AdmittedLogin, RecordedSession, RegisteredSession, SessionOpening};
-use crate::refusal::ClientRefusal;
+use crate::refusal::{ClientRefusal, unreachable_refusal};
 use crate::stream::ClientStream;
 use crate::takeover::cancel_router::CancelRequestOutcome;
 use crate::telemetry::{LoginTrace, LoginTraceStep};
@@ -51,6 +52,9 @@ mod startup_parameters;
 #[cfg(test)]
 mod testing;
 
+/// The most times that a login chooses its role, if each choice has to be set up first.
+const ROLE_ATTEMPTS_MAX: usize = 3;
+
 /// Handles new connections to the main port, from the TLS handshake to the end of the session.
 pub(super) struct PostgresAcceptor {
     pub(super) shared: Arc<ClientAcceptor>,
@@ -59,7 +63,7 @@ pub(super) struct PostgresAcceptor {
 /// A session's origin, and the channel binding data of its connection.
 pub(super) type BoundOrigin = (ClientOrigin, scram::ChannelBindingData);
 
-/// A client that has asked for a script connection, and is not authenticated yet.
+/// A client that has come with a script or a request about roles, and is not authenticated yet.
 struct ScriptHandshake {
     stream: ClientStream,
     startup: StartupMessage,
@@ -114,8 +118,8 @@ struct AdmittedClient {
 impl PostgresAcceptor {
     /// Serves one connection to the PostgreSQL port: a session, a cancel request, or neither.
     ///
-    /// Returns `None` when the connection is finished. A client that has come to submit a script
-    /// for approval or execution is returned instead, still unauthenticated, for the caller to
+    /// Returns `None` when the connection is finished. A client that has come with a script
+    /// or a request about roles is returned instead, still unauthenticated, for the caller to
     /// serve.
     async fn serve_connection(
         self,
@@ -143,7 +147,8 @@ impl PostgresAcceptor {
                         return None;
                     }
                 };
-                if startup.get("application_name") == Some(SCRIPT_APPLICATION_NAME) {
+                let application = startup.get("application_name").unwrap_or_default();
+                if [SCRIPT_APPLICATION_NAME, ROLES_APPLICATION_NAME].contains(&application) {
                     return Some(Box::new(ScriptHandshake { stream, startup, address }));
                 }
 
@@ -410,7 +415,7 @@ impl PostgresAcceptor {
         let requested = ClientParameters::read(startup)?;
         let application = requested.application_name();
         let sets_search_path = requested.sets_search_path();
-        let mut gate = self.authorize_client(&client, &requested)?;
+        let mut gate = self.authorize_with_ready_role(&client, &requested).await?;
 
         // A deployment is a temporary grant of access whose changes are reported afterwards. For
         // its sessions, this waits until the database's earlier state has been read.
@@ -439,6 +444,27 @@ impl PostgresAcceptor {
 
         let profile = admitted.session_profile(origin, gate.actor(), application, database_role);
         Ok(AdmittedClient { gate, database, link, main_login, greeting, profile, terms, admitted })
+    }
+
+    /// Like [`Self::authorize_client`], but also waits until the session's limited role can be used.
+    async fn authorize_with_ready_role(
+        &self,
+        client: &AuthenticatedClient<'_>,
+        requested: &ClientParameters,
+    ) -> Result<PolicyGate, ClientRefusal> {
+        // A gate must know its role's privileges, so it is created again after the wait. Policy may have changed by then.
+        for _ in 0..ROLE_ATTEMPTS_MAX {
+            let gate = self.authorize_client(client, requested)?;
+            let Some(role) = gate.limited_role() else { return Ok(gate) };
+            if client.database.is_role_ready_in(gate.state(), role) {
+                return Ok(gate);
+            }
+
+            let role = Arc::clone(role);
+            drop(gate);
+            Box::pin(client.database.prepare_role(&role)).await?;
+        }
+        Err(unreachable_refusal(client.database.database().name.as_str()))
     }
 
     /// Asks the policy whether the client may connect with the `requested` parameters. Returns the

@@ -2,6 +2,9 @@
 //!
 //! It uses PostgreSQL's port and framing. The client logs in with a token, and sends one Query whose text is a `QueryScript`.
 //! Each row of the answer is a `QueryUpdate`. Both are protobuf messages in hexadecimal digits.
+//!
+//! `writ databases harden` uses the same kind of connection under another application name. Its Query is a `RoleRequest`, and
+//! the only row is the answer. Both are JSON.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,12 +17,12 @@ use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio_util::sync::CancellationToken;
+use writ_decision::limited_roles::ROLES_APPLICATION_NAME;
 use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_edge_postgres::wire::write::framed;
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::sqlstate;
 use writ_proto::v1;
-use writ_proto::v1::query_update::Update;
 
 use super::authentication::authenticate_with_token;
 use super::{PostgresAcceptor, ScriptHandshake, tls_required_refusal};
@@ -27,6 +30,7 @@ use crate::accept::authenticator::authentication_timeout_refusal;
 use crate::accept::closing::close_gracefully;
 use crate::local_client::LocalConnector;
 use crate::refusal::ClientRefusal;
+use crate::role_requests;
 use crate::scripts::{ScriptJob, TokenCaller};
 use crate::stream::ClientStream;
 
@@ -35,7 +39,14 @@ const QUERY_BYTES_MAX: usize = 16 * SHOWN_TEXT_BYTES_MAX;
 /// The attributes of a result column of the type `text`.
 const TEXT_COLUMN: &[u8] = b"\0\0\0\0\0\0\0\0\0\x19\xff\xff\xff\xff\xff\xff\0\0";
 
-/// The connection of a client that has sent its script.
+/// The text of a client's only Query.
+enum ClientQuery {
+    Script(v1::QueryScript),
+    /// A `RoleRequest` in JSON.
+    Roles(Vec<u8>),
+}
+
+/// The connection of a client that has sent its Query.
 struct ScriptConnection {
     stream: ClientStream,
     _permit: OwnedSemaphorePermit,
@@ -55,26 +66,45 @@ pub(crate) async fn serve_session_or_script(
     let Some(handshake) = acceptor.serve_connection(tcp, address).await else { return };
 
     // Boxed, so that ordinary sessions do not reserve the memory.
-    let serve_script = Box::pin(async move {
+    let serve_query = Box::pin(async move {
         let acceptor = PostgresAcceptor { shared: Arc::clone(&connector.acceptor) };
-        let Some((connection, caller, script)) = acceptor.accept_script(*handshake).await else {
-            return;
-        };
+        match acceptor.accept_script(*handshake).await {
+            Some((connection, caller, ClientQuery::Script(script))) => {
+                serve_script(&connector, connection, caller, script).await;
+            }
+            Some((connection, caller, ClientQuery::Roles(request))) => {
+                let (row, outgoing) = unbounded_channel();
+                let _ = row.send(role_requests::answer(&connector, &caller, &request).await);
+                drop(row);
 
-        let (updates, outgoing) = unbounded_channel();
-        let stop = CancellationToken::new();
-        let connector = LocalConnector::clone(&connector);
-        let job =
-            ScriptJob { connector, caller, is_from_console: false, updates, stop: stop.clone() };
-
-        // Send the job's updates while it runs, and stop the job if the client disconnects.
-        let send_updates = async {
-            let _disconnected = connection.send_updates(outgoing).await;
-            stop.cancel();
-        };
-        tokio::join!(job.serve(script), send_updates);
+                let to_json = |answer| serde_json::to_string(&answer).unwrap_or_default();
+                let _disconnected = connection.send_rows(outgoing, to_json).await;
+            }
+            None => {}
+        }
     });
-    serve_script.await;
+    serve_query.await;
+}
+
+/// Requests or runs a script, and sends its updates. The script stops if the client disconnects.
+async fn serve_script(
+    connector: &LocalConnector,
+    connection: ScriptConnection,
+    caller: TokenCaller,
+    script: v1::QueryScript,
+) {
+    let (updates, outgoing) = unbounded_channel();
+    let stop = CancellationToken::new();
+    let connector = connector.clone();
+    let job = ScriptJob { connector, caller, is_from_console: false, updates, stop: stop.clone() };
+
+    let send_updates = async {
+        let to_digits =
+            |update| hex::encode(v1::QueryUpdate { update: Some(update) }.encode_to_vec());
+        let _disconnected = connection.send_rows(outgoing, to_digits).await;
+        stop.cancel();
+    };
+    tokio::join!(job.serve(script), send_updates);
 }
 
 impl PostgresAcceptor {
@@ -82,7 +112,7 @@ impl PostgresAcceptor {
     async fn accept_script(
         &self,
         handshake: ScriptHandshake,
-    ) -> Option<(ScriptConnection, TokenCaller, v1::QueryScript)> {
+    ) -> Option<(ScriptConnection, TokenCaller, ClientQuery)> {
         let ScriptHandshake { mut stream, startup, address } = handshake;
 
         // One timeout covers both the login and the transfer of the script.
@@ -105,7 +135,7 @@ impl PostgresAcceptor {
         stream: &mut ClientStream,
         startup: &StartupMessage,
         address: SocketAddr,
-    ) -> Result<(OwnedSemaphorePermit, TokenCaller, v1::QueryScript), ClientRefusal> {
+    ) -> Result<(OwnedSemaphorePermit, TokenCaller, ClientQuery), ClientRefusal> {
         let is_plaintext = matches!(stream, ClientStream::Plain(_));
         if is_plaintext && !self.shared.transport.plaintext {
             return Err(tls_required_refusal());
@@ -121,7 +151,8 @@ impl PostgresAcceptor {
         let database = startup.get("database").unwrap_or_default().to_owned();
         let caller = TokenCaller { token, verified, address, is_tls: stream.is_tls(), database };
 
-        let script = read_script(stream).await.map_err(|error| {
+        let is_about_roles = startup.get("application_name") == Some(ROLES_APPLICATION_NAME);
+        let script = read_query(stream, is_about_roles).await.map_err(|error| {
             let reason = format!("could not read the script: {error}");
             let hint = "send it with `writ approvals request`";
             ClientRefusal::new(sqlstate::PROTOCOL_VIOLATION, reason, hint)
@@ -136,7 +167,7 @@ async fn write_all(stream: &mut ClientStream, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Completes the login, and reads the client's Query.
-async fn read_script(stream: &mut ClientStream) -> io::Result<v1::QueryScript> {
+async fn read_query(stream: &mut ClientStream, is_about_roles: bool) -> io::Result<ClientQuery> {
     let mut out = BytesMut::new();
     framed(b'R', &mut out, |out| out.put_i32(0));
     framed(b'Z', &mut out, |out| out.put_u8(b'I'));
@@ -150,15 +181,23 @@ async fn read_script(stream: &mut ClientStream) -> io::Result<v1::QueryScript> {
 
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
-    let encoded =
-        hex::decode(body.strip_suffix(b"\0").unwrap_or_default()).map_err(io::Error::other)?;
-    v1::QueryScript::decode(encoded.as_slice()).map_err(io::Error::other)
+    let text = body.strip_suffix(b"\0").unwrap_or_default();
+    if is_about_roles {
+        return Ok(ClientQuery::Roles(text.to_vec()));
+    }
+
+    let encoded = hex::decode(text).map_err(io::Error::other)?;
+    v1::QueryScript::decode(encoded.as_slice()).map(ClientQuery::Script).map_err(io::Error::other)
 }
 
 impl ScriptConnection {
-    /// Sends a script's progress `updates` to the client, as the rows of one PostgreSQL query
+    /// Sends the texts of `updates` to the client, as the rows of one PostgreSQL query
     /// result. Returns when there are no more, or early if the client disconnects.
-    async fn send_updates(mut self, mut updates: UnboundedReceiver<Update>) -> io::Result<()> {
+    async fn send_rows<T>(
+        mut self,
+        mut updates: UnboundedReceiver<T>,
+        to_text: impl Fn(T) -> String,
+    ) -> io::Result<()> {
         const COLUMN_COUNT: i16 = 1;
 
         // RowDescription: the result has a single text column. This is sent with the first write.
@@ -177,13 +216,12 @@ impl ScriptConnection {
             };
             let Some(update) = update else { break };
 
-            // DataRow: each update is a protobuf message in hexadecimal digits.
-            let message = v1::QueryUpdate { update: Some(update) };
-            let digits = hex::encode(message.encode_to_vec());
+            // DataRow
+            let text = to_text(update);
             framed(b'D', &mut out, |out| {
                 out.put_i16(COLUMN_COUNT);
-                out.put_i32(i32::try_from(digits.len()).unwrap_or(i32::MAX));
-                out.put_slice(digits.as_bytes());
+                out.put_i32(i32::try_from(text.len()).unwrap_or(i32::MAX));
+                out.put_slice(text.as_bytes());
             });
             write_all(&mut self.stream, &out.split()).await?;
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use writ_decision::limited_roles::LimitedRole;
 use writ_edge_postgres::catalog::{
     BUILT_INS_FINGERPRINT_QUERY, BuiltInObjects, CATALOG_FINGERPRINT_QUERY, DefinitionOids,
     LOCKED_DEFINITIONS_QUERY, ParsedCatalog, catalog_query_without, parse_catalog_with_built_ins,
@@ -14,8 +15,9 @@ use writ_model::config::Database;
 use writ_node::Clock;
 
 use super::census::ServerCensus;
+use super::roles::{FollowedRoles, grants};
 use super::{
-    PostgresReadError, READER_CONNECT_LIMITS, expect_single_text_value, grants,
+    CATALOG_TIMEOUT, PostgresReadError, READER_CONNECT_LIMITS, expect_single_text_value,
     open_internal_connection, run_query,
 };
 use crate::database::census::CensusPorts;
@@ -108,10 +110,6 @@ fn is_timeout(error: &QueryError) -> bool {
     matches!(error, QueryError::Server(server_error) if server_error.sqlstate == STATEMENT_TIMEOUT_SQLSTATE)
 }
 
-/// The `statement_timeout` for reading the catalog, which takes about two seconds with 10,000
-/// tables.
-const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
-
 /// A poll reads one row per column. A database with more columns than this is polled less often than once a second.
 const COLUMNS_PER_POLL: u32 = 40_000;
 
@@ -135,7 +133,9 @@ struct PostgresCatalogSource {
     unread: DefinitionOids,
     views: ViewPublisher,
     census: Option<ServerCensus>,
-    grants: grants::PrivilegesByLogin,
+    followed_roles: FollowedRoles,
+    /// The privileges of the followed roles in the published view.
+    grants: grants::RoleStates,
     observations: Arc<ServerObservations>,
 }
 
@@ -173,7 +173,7 @@ impl PostgresCatalogSource {
     }
 
     async fn connect(&self) -> Result<UpstreamConnection, PostgresReadError> {
-        let target = ConnectTarget { database: &self.database, credentials: &self.credentials };
+        let target = ConnectTarget::new(&self.database, &self.credentials);
         let opened =
             open_internal_connection(target, &READER_CONNECT_LIMITS, CATALOG_TIMEOUT).await;
         let is_pooler = matches!(opened, Err(PostgresReadError::Pooler));
@@ -194,7 +194,8 @@ impl PostgresCatalogSource {
         let asked = (self.clock)();
         let mut fingerprint =
             expect_single_text_value(run_query(upstream, CATALOG_FINGERPRINT_QUERY).await?)?;
-        fingerprint += &grants::roles_fingerprint(upstream, &self.database).await?;
+        let roles = self.followed_roles.list();
+        fingerprint += &grants::roles_fingerprint(upstream, &roles).await?;
         // Only this is timed. Sessions check less often when checks are slow, and a full reading says nothing about the next check.
         let took = (self.clock)().0.saturating_sub(asked.0);
         self.observations.check_micros.store(took, Ordering::Relaxed);
@@ -202,7 +203,7 @@ impl PostgresCatalogSource {
         let unchanged = if fingerprint == self.fingerprint { known.clone() } else { None };
         let catalog = match &unchanged {
             Some(view) => self.retry_unread_definitions(upstream, &view.catalog).await?,
-            None => self.reload_catalog(upstream, known.as_deref()).await?,
+            None => self.reload_catalog(upstream, known.as_deref(), &roles).await?,
         };
         self.fingerprint = fingerprint;
         Ok(self.views.publish(catalog, || self.grants.clone()))
@@ -214,6 +215,7 @@ impl PostgresCatalogSource {
         &mut self,
         upstream: &mut UpstreamConnection,
         previous_view: Option<&DatabaseView>,
+        roles: &[Arc<LimitedRole>],
     ) -> Result<Arc<Catalog>, PostgresReadError> {
         // Reuse the built-in objects of the previous catalog if their fingerprint is unchanged.
         let rows = run_query(upstream, BUILT_INS_FINGERPRINT_QUERY).await?;
@@ -242,7 +244,7 @@ impl PostgresCatalogSource {
         }
 
         // Reread the roles' privileges, and sample the new catalog's tables for sensitive columns.
-        self.grants = grants::read_privileges(upstream, &self.database).await?;
+        self.grants = grants::read_privileges(upstream, &self.database, roles).await?;
         self.unread = reading.omitted;
         let catalog = Arc::new(reading.catalog);
         self.views.sample_new_catalog(&catalog).await;
@@ -281,6 +283,7 @@ impl PostgresCatalogSource {
 /// With `census`, the task also records the server's session count and login roles.
 pub(super) fn start_watching(
     database: Database,
+    followed_roles: FollowedRoles,
     credentials: Arc<CredentialSources>,
     classifier: ColumnClassifierFn,
     clock: Clock,
@@ -306,7 +309,8 @@ pub(super) fn start_watching(
             built_ins_fingerprint: String::new(),
             unread: DefinitionOids::default(),
             views: ViewPublisher::new(sampler, publish),
-            grants: grants::PrivilegesByLogin::new(),
+            followed_roles,
+            grants: grants::RoleStates::new(),
             observations,
         }
     })

@@ -7,7 +7,7 @@ use std::time::Duration;
 use writ_audit::bypass_detection::LOGIN_ROLES_MAX;
 use writ_audit::{LoginRole, RecordBody, ServerDatabase, ServerRoles, ServerSessions};
 use writ_model::Timestamp;
-use writ_model::config::{Database, LoginKind};
+use writ_model::config::Database;
 
 use super::{PostgresReadError, run_query};
 use crate::database::CensusPorts;
@@ -172,11 +172,14 @@ impl ServerCensus {
         };
 
         // The edge may also have logins with fewer privileges than the main one.
-        let limited_logins =
-            LoginKind::LIMITED.into_iter().filter_map(|kind| self.database.limited_login(kind));
+        let mut limited_roles: Vec<String> = rows.iter().map(|row| parse_role(row).name).collect();
+        let settings = self.database.limited_roles.as_deref();
+        limited_roles.retain(|name| settings.is_some_and(|it| it.kind_of_role(name).is_some()));
+        limited_roles.truncate(LOGIN_ROLES_MAX);
+
         let roles = ServerRoles {
             target,
-            limited_roles: limited_logins.map(|login| login.username.clone()).collect(),
+            limited_roles,
             main_login,
             roles: rows.iter().take(LOGIN_ROLES_MAX).map(parse_role).collect(),
             omitted_count: rows.len().saturating_sub(LOGIN_ROLES_MAX) as u64,

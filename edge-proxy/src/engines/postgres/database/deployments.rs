@@ -13,7 +13,6 @@ use super::APPLICATION_NAME;
 use super::served::PostgresDatabase;
 use super::session_connection::connect;
 use crate::database::deployment::{DeploymentConnections, DeploymentReader, OUTCOME_WAIT_MAX};
-use crate::database::registry::DatabaseHandle;
 use crate::database::registry::served::refresh_database;
 use crate::engines::postgres::upstream::UpstreamConnection;
 
@@ -30,7 +29,7 @@ const CONNECTION_SETTINGS: [(&str, &str); 6] = [
     ("statement_timeout", "60s"),
 ];
 
-async fn open_connection(served: &DatabaseHandle) -> Result<UpstreamConnection, String> {
+async fn open_connection(served: &PostgresDatabase) -> Result<UpstreamConnection, String> {
     let settings = CONNECTION_SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned()));
     Ok(Box::pin(connect(served, &settings)).await.map_err(|refusal| refusal.reason)?.0)
 }

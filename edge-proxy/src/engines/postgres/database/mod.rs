@@ -5,9 +5,7 @@ mod census;
 mod deployments;
 pub(super) mod dry_run;
 mod estimate;
-mod grants;
-mod limited_logins;
-pub mod role_setup;
+mod roles;
 pub(crate) mod sample;
 pub(super) mod served;
 pub(super) mod session_connection;
@@ -27,6 +25,9 @@ pub use self::estimate::{EstimateRequest, estimate_rows, estimate_rows_without_v
 
 /// The client-side timeout for the edge's own queries, in case the server's timeout does not fire.
 const QUERY_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The `statement_timeout` for reading the catalog, which takes about two seconds with 10,000
+/// tables.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
 /// The `application_name` of the edge's own sessions, as shown in `pg_stat_activity`.
 const APPLICATION_NAME: &str = "writ edge";
 /// The `lock_timeout` of the edge's own sessions.

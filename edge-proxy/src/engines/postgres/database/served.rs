@@ -17,8 +17,8 @@ use writ_model::{Catalog, DurationMs, Timestamp};
 
 use super::catalog_reader::start_watching;
 use super::dry_run::DryRuns;
-use super::grants::PrivilegesByLogin;
-use super::limited_logins::{LimitedLogins, run_privilege_repair_loop};
+use super::roles::grants::RoleStates;
+use super::roles::{FollowedRoles, RoleUpkeep, run_role_upkeep_loop};
 use crate::database::DatabaseView;
 use crate::database::override_bindings::OverrideBindingStore;
 use crate::database::registry::served::ServedDatabase;
@@ -31,7 +31,7 @@ use crate::engines::postgres::upstream::pool::{
 pub(crate) struct PostgresDatabase {
     handle: DatabaseHandle,
     state: ArcSwapOption<DatabaseState>,
-    pub(super) roles: LimitedLogins,
+    pub(super) roles: RoleUpkeep,
     /// The last catalog in which every table had been classified.
     classified: Mutex<Option<Arc<Catalog>>>,
     override_bindings: Mutex<OverrideBindingStore>,
@@ -42,8 +42,10 @@ pub(crate) struct PostgresDatabase {
 impl PostgresDatabase {
     /// Starts to watch the database, and to repair the privileges of its roles.
     pub(crate) fn start(setup: &DatabaseSetup<'_>) -> Arc<Self> {
+        let followed_roles = FollowedRoles::new(&setup.database);
         let watcher = start_watching(
             setup.database.clone(),
+            followed_roles.clone(),
             Arc::clone(&setup.credentials),
             Arc::clone(&setup.classifier),
             Arc::clone(&setup.clock),
@@ -58,7 +60,7 @@ impl PostgresDatabase {
         let served = Arc::new(Self {
             handle: DatabaseHandle::new(setup, watcher),
             state: ArcSwapOption::empty(),
-            roles: LimitedLogins::default(),
+            roles: RoleUpkeep::new(followed_roles, setup.runtime.clone()),
             classified: Mutex::new(None),
             override_bindings: Mutex::new(override_bindings),
             pool: start_pool(setup),
@@ -67,7 +69,7 @@ impl PostgresDatabase {
 
         // The repair task holds only a weak reference, so it does not keep the database alive.
         let roles_changed = Arc::clone(&served.roles.changed);
-        let repair_loop = run_privilege_repair_loop(Arc::downgrade(&served), roles_changed);
+        let repair_loop = run_role_upkeep_loop(Arc::downgrade(&served), roles_changed);
         served.abort_on_drop(tokio::spawn(repair_loop));
         served
     }
@@ -98,9 +100,10 @@ impl ServedDatabase for PostgresDatabase {
         configured: &[ColumnClassification],
         view: &DatabaseView,
     ) {
-        let Some(privileges) = view.engine_details.downcast_ref::<PrivilegesByLogin>() else {
-            return;
-        };
+        let Some(roles) = view.engine_details.downcast_ref::<RoleStates>() else { return };
+        if let Some(role) = roles.values().next() {
+            self.note_main_role(&role.privileges.main_role);
+        }
 
         // Configured classifications follow their columns through renames.
         let overrides = self.override_bindings.lock().follow_renames(configured, &view.catalog);
@@ -127,7 +130,7 @@ impl ServedDatabase for PostgresDatabase {
         );
         // `excess` has the dangerous privileges of the limited roles that could not be revoked.
         let excess = self.roles.excess.lock().clone();
-        state.roles = LimitedRoles { privileges: privileges.clone(), excess };
+        state.roles = LimitedRoles { by_name: roles.clone(), excess };
 
         // Cached decisions carry over from the previous state if their inputs are unchanged.
         if let Some(previous) = self.state.load_full() {

@@ -1,60 +1,79 @@
 //! Opens a connection for a session, and checks that it has the expected role.
 
+use writ_decision::limited_roles::LimitedRole;
 use writ_edge_postgres::SessionNames;
 use writ_edge_postgres::catalog::{NAME_RESOLUTION_QUERY, parse_name_resolution_row};
 use writ_edge_postgres::policy_gate::hardening::{RoleFault, role_faults_query};
-use writ_model::config::LoginKind;
 use writ_model::sqlstate::{self, SqlState};
 
+use super::served::PostgresDatabase;
 use crate::database::registry::DatabaseHandle;
 use crate::engines::postgres::upstream::pool::{AcquireError, QUEUE_WAIT_MAX};
 use crate::engines::postgres::upstream::{
     UpstreamConnection, affects_all_servers, connect as connect_upstream,
 };
 use crate::refusal::{ClientRefusal, unreachable_refusal};
-use crate::upstream::{ConnectError, ConnectLimits, ConnectTarget};
+use crate::upstream::{ConnectError, ConnectLimits};
 
 /// The startup parameter that sets the session's role.
 pub(crate) const ROLE_PARAMETER: &str = "role";
 
-/// Names the kind of login and the version of its role in the parameters of a session that does not use the main login. It is part of a pool's key, so
-/// two logins never share a connection. The server gets the user name from the database entry.
-pub(crate) const LOGIN_KIND_PARAMETER: &str = "user";
+/// Names a limited role and its version in the parameters of a session that does not use the main login. It is part of a pool's key, so
+/// two logins never share a connection. The server does not get this value.
+pub(crate) const LIMITED_ROLE_PARAMETER: &str = "user";
 
 /// Opens a database connection, and queries the settings that determine how names resolve in it.
 pub(crate) async fn connect(
-    served: &DatabaseHandle,
+    served: &PostgresDatabase,
     parameters: &[(String, String)],
 ) -> Result<(UpstreamConnection, SessionNames), ClientRefusal> {
-    // The edge has a main login, and may have limited roles. The parameters say which to use.
-    let login = requested_login(parameters);
-    let target = served
-        .connect_target_for_login(login)
-        .ok_or_else(|| unusable_role_refusal(served, login, "is not configured"))?;
-    let connected = connect_upstream(target, parameters, &ConnectLimits::default()).await;
-    let mut upstream =
-        connected.map_err(|error| connect_error_refusal(served, login, parameters, error))?;
-
-    // A limited role is meant to be unable to read masked columns. So check that the server has
-    // really logged in as that role, and that the role has no fault that would expose them.
-    if login != LoginKind::Main {
-        check_session_user(served, login, target, &upstream.parameters)?;
-        if let Some(fault) = query_first_role_fault(served, &mut upstream).await? {
-            let (description, _) = fault.description_and_remedy();
-            upstream.close().await;
-            let reason = format!("{description}, so it would not protect masked columns");
-            return Err(unusable_role_refusal(served, login, &reason));
-        }
-    }
+    let mut upstream = match requested_role(parameters) {
+        // Boxed, so that sessions on the main login do not reserve the memory.
+        Some(name) => Box::pin(connect_as_role(served, name, parameters)).await?,
+        None => connect_upstream(served.main_login_target(), parameters, &ConnectLimits::default())
+            .await
+            .map_err(|error| connect_error_refusal(served, None, parameters, error))?,
+    };
 
     let names = query_name_resolution(served, &mut upstream).await?;
     Ok((upstream, names))
 }
 
+/// Logs in as the limited role `name`, and checks that it has no fault that would expose masked columns.
+async fn connect_as_role(
+    served: &PostgresDatabase,
+    name: &str,
+    parameters: &[(String, String)],
+) -> Result<UpstreamConnection, ClientRefusal> {
+    let role = served.roles.followed.get(name).ok_or_else(|| {
+        let reason = format!("the role {name} of this session was dropped");
+        ClientRefusal::new(sqlstate::UPSTREAM_UNREACHABLE, reason, "connect again")
+    })?;
+
+    let login = served.login_as(Some(name));
+    let limits = ConnectLimits::default();
+    let mut connected = connect_upstream(login.target(), parameters, &limits).await;
+    let is_rejected = connected.as_ref().is_err_and(ConnectError::is_credential_rejection);
+    if is_rejected && served.restore_role_login(name).await {
+        connected = connect_upstream(login.target(), parameters, &limits).await;
+    }
+    let mut upstream =
+        connected.map_err(|error| connect_error_refusal(served, Some(&role), parameters, error))?;
+
+    check_session_user(served, &role, &upstream.parameters)?;
+    if let Some(fault) = query_first_role_fault(served, &role, &mut upstream).await? {
+        let (description, _) = fault.description_and_remedy();
+        upstream.close().await;
+        let reason = format!("{description}, so it would not protect masked columns");
+        return Err(unusable_role_refusal(served, &role, &reason));
+    }
+    Ok(upstream)
+}
+
 /// Returns the refusal for a connection attempt with these startup `parameters` that has failed.
 fn connect_error_refusal(
     served: &DatabaseHandle,
-    login: LoginKind,
+    role: Option<&LimitedRole>,
     parameters: &[(String, String)],
     error: ConnectError,
 ) -> ClientRefusal {
@@ -68,20 +87,23 @@ fn connect_error_refusal(
             let hint = "correct or remove the startup parameter";
             ClientRefusal::new(SqlState("22023"), server.message, hint)
         }
-        error if login != LoginKind::Main && affects_all_servers(&error) => {
-            login_failed_refusal(served, login, &error.to_string())
-        }
-        other => log_and_refuse(served, &other),
+        error => match role {
+            Some(role) if affects_all_servers(&error) => {
+                login_failed_refusal(served, role, &error.to_string())
+            }
+            Some(_) | None => log_and_refuse(served, &error),
+        },
     }
 }
 
 /// Returns the first fault of the connection's role, if it has any.
 async fn query_first_role_fault(
     served: &DatabaseHandle,
+    role: &LimitedRole,
     upstream: &mut UpstreamConnection,
 ) -> Result<Option<RoleFault>, ClientRefusal> {
     let faults = upstream
-        .query(&role_faults_query())
+        .query(&role_faults_query(served.database(), &role.name, &role.base_name))
         .await
         .map_err(|error| log_and_refuse(served, &error))?;
     let Some([Some(kind), Some(object)]) = faults.first().map(Vec::as_slice) else {
@@ -118,33 +140,28 @@ fn log_and_refuse(served: &DatabaseHandle, reason: &dyn std::fmt::Display) -> Cl
     unreachable_refusal(database_name)
 }
 
-/// Checks that the server's `reported` parameters name the configured user of a limited login.
-/// E9: the edge checks the privileges of the configured role only.
+/// Checks that the server's `reported` parameters name the role, because the edge checks the privileges of no other (E9).
 fn check_session_user(
     served: &DatabaseHandle,
-    login: LoginKind,
-    target: ConnectTarget<'_>,
+    role: &LimitedRole,
     reported: &[(String, String)],
 ) -> Result<(), ClientRefusal> {
     for (parameter, user) in reported {
-        if parameter == "session_authorization" && !target.database.logs_in_as(user) {
-            let reason = format!(
-                "its secret names the user {user}; only the main login can have alternating users"
-            );
-            return Err(login_failed_refusal(served, login, &reason));
+        if parameter == "session_authorization" && *user != role.name {
+            return Err(login_failed_refusal(
+                served,
+                role,
+                &format!("the session has the user {user}"),
+            ));
         }
     }
     Ok(())
 }
 
-/// Returns the limited login that `parameters` name, or else the main login.
-fn requested_login(parameters: &[(String, String)]) -> LoginKind {
-    let is_named = |kind: &LoginKind| {
-        parameters
-            .iter()
-            .any(|(name, value)| name == LOGIN_KIND_PARAMETER && value.starts_with(kind.as_str()))
-    };
-    LoginKind::LIMITED.into_iter().find(is_named).unwrap_or(LoginKind::Main)
+/// Returns the name of the limited role in `parameters`, or `None` for the main login.
+fn requested_role(parameters: &[(String, String)]) -> Option<&str> {
+    let (_, value) = parameters.iter().find(|(name, _)| name == LIMITED_ROLE_PARAMETER)?;
+    value.split(' ').next()
 }
 
 /// Returns the error for a session that could not get a pooled connection.
@@ -178,30 +195,31 @@ pub(crate) fn set_role_failed_refusal(database: &str, reason: &str) -> ClientRef
 
 pub(crate) fn login_failed_refusal(
     served: &DatabaseHandle,
-    login: LoginKind,
+    role: &LimitedRole,
     reason: &str,
 ) -> ClientRefusal {
     tracing::warn!(
         database = served.database().name.as_str(),
+        role = role.name,
         reason,
-        "the {} cannot log in",
-        login.as_str()
+        "a limited role cannot log in"
     );
-    unusable_role_refusal(served, login, "cannot log in")
+    unusable_role_refusal(served, role, "cannot log in")
 }
 
 /// Returns the error for a session whose limited role has a `problem`. There is no fallback to the main login.
-pub(crate) fn unusable_role_refusal(
+fn unusable_role_refusal(
     served: &DatabaseHandle,
-    login: LoginKind,
+    role: &LimitedRole,
     problem: &str,
 ) -> ClientRefusal {
     let database = served.database().name.as_str();
-    let login = login.as_str();
+    let kind = role.kind.as_str();
+    let name = &role.name;
     ClientRefusal::new(
         sqlstate::UPSTREAM_UNREACHABLE,
         format!(
-            "this session must use the {login} of the database {database}, and that role {problem}"
+            "this session must use the {kind} {name} of the database {database}, and that role {problem}"
         ),
         format!(
             "ask an administrator to run `writ databases harden {database} --check`, or to check the edge's log"

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use writ_edge_postgres::gate::approval_support::DryRunRequest;
 use writ_enforcement::{ApprovalPurpose, ApprovalSubmission};
-use writ_model::approval::impact::DryRunResult;
 
 use super::PostgresTask;
 use crate::engines::postgres::database::{EstimateRequest, estimate_rows};
@@ -26,9 +25,8 @@ impl PostgresTask {
         }
 
         // The future outlives this call, so it needs its own copy of each input.
-        let database = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
-        let login = self.session.gate_mut().login_kind();
+        let login = self.session_login();
         let search_path = submission.binding.search_path.clone();
         let principal = submission.binding.principal.clone();
         let sql = String::from_utf8_lossy(&submission.forwarded_text).into_owned();
@@ -42,8 +40,7 @@ impl PostgresTask {
                 sql: &sql,
                 parameters: QueryParameters { types: &[], bind_tail: &bind },
             };
-            let target = database.connect_target_for_login(login)?;
-            estimate_rows(target, request).await
+            estimate_rows(login.target(), request).await
         })
     }
 
@@ -51,16 +48,13 @@ impl PostgresTask {
         let served = Arc::clone(&self.database);
         let events = self.supervisor.events.clone();
         let principal = self.session.profile().principal.clone();
-        let gate = self.session.gate_mut();
-        let catalog = Arc::clone(&gate.state().catalog);
-        let login = gate.login_kind();
+        let catalog = Arc::clone(&self.session.gate_mut().state().catalog);
+        let login = self.session_login();
         let shared = served.dry_runs.shared_result_slot(&request);
         self.dry_run = (!request.is_recheck).then(|| Arc::clone(&shared));
         self.supervisor.services.background_runtime.spawn(async move {
-            let run = async || match served.connect_target_for_login(login) {
-                Some(target) => served.dry_runs.run(target, &principal, &catalog, &request).await,
-                None => DryRunResult::not_measured("the session's role is no longer configured"),
-            };
+            let run =
+                async || served.dry_runs.run(login.target(), &principal, &catalog, &request).await;
             let result = Box::new(shared.get_or_init(run).await.clone());
             events.reply(EffectReply::DryRun(request.number, result));
         });

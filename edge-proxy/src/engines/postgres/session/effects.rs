@@ -6,6 +6,7 @@ use writ_edge_postgres::{Effect, StepContext};
 use writ_enforcement::AdmissionEvent;
 
 use super::{PooledLink, PostgresTask, UpstreamLink};
+use crate::database::role_setup::DatabaseLogin;
 use crate::engines::postgres::database::{EstimateRequest, estimate_rows_without_values};
 use crate::engines::postgres::upstream::pool::CancelInFlight;
 use crate::engines::postgres::upstream::{CancelKey, send_cancel_request, terminate_backend};
@@ -83,10 +84,15 @@ impl PostgresTask {
         }
     }
 
+    /// Returns the login that the session connected with.
+    pub(super) fn session_login(&mut self) -> DatabaseLogin {
+        let role = self.session.gate_mut().limited_role();
+        self.database.login_as(role.map(|role| role.name.as_str()))
+    }
+
     fn start_row_estimate(&mut self, search_path: Vec<String>, text: String, parameters: u32) {
-        let served = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
-        let login = self.session.gate_mut().login_kind();
+        let login = self.session_login();
         let events = self.supervisor.events.clone();
         let principal = self.session.profile().principal.clone();
 
@@ -98,10 +104,7 @@ impl PostgresTask {
                 sql: &text,
                 parameters: Default::default(),
             };
-            let rows = match served.connect_target_for_login(login) {
-                Some(target) => estimate_rows_without_values(target, request, parameters).await,
-                None => None,
-            };
+            let rows = estimate_rows_without_values(login.target(), request, parameters).await;
             events.reply(EffectReply::Estimate(rows));
         });
     }
@@ -118,14 +121,11 @@ impl PostgresTask {
 
     /// Terminates the session's backend. A cancel request follows, because that works even if the server has no free connection.
     pub(super) fn terminate_upstream(&mut self) {
-        let served = Arc::clone(&self.database);
-        let login = self.session.gate_mut().login_kind();
+        let login = self.session_login();
         let Some((key, hold)) = self.backend_cancel_key() else { return };
         hold.iter().for_each(CancelInFlight::mark_outcome_unknown);
         self.supervisor.services.background_runtime.spawn(async move {
-            let target = served
-                .connect_target_for_login(login)
-                .unwrap_or_else(|| served.main_login_target());
+            let target = login.target();
             let terminated = Box::pin(terminate_backend(target, &key)).await;
             if let Err(reason) = terminated.and(send_cancel_request(target, &key).await) {
                 tracing::warn!(%reason, "could not terminate the backend of a closed session");

@@ -252,7 +252,6 @@ pub(crate) fn test_database() -> Database {
         label: writ_model::label::LabelMode::None,
         client_certificate: None,
         roles: Vec::new(),
-        restricted: None,
-        writer: None,
+        limited_roles: None,
     }
 }

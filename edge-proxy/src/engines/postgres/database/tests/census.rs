@@ -59,7 +59,7 @@ async fn census_counts_a_session_that_bypassed_the_edge() {
     };
     let credentials = Arc::new(CredentialSources::new(config).expect("valid"));
     let database = server.database();
-    let target = || ConnectTarget { database: &database, credentials: &credentials };
+    let target = || ConnectTarget::new(&database, &credentials);
     let written = Arc::new(Mutex::new(Written { refuses: true, bodies: Vec::new() }));
     let mut census = ServerCensus::new(ports(&written), database.clone(), Arc::clone(&credentials));
     let mut reader = open_read_only_connection(target()).await.expect("connected");

@@ -175,6 +175,7 @@ fn email_classifier(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
 fn watch(database: Database, classifier: ColumnClassifierFn) -> DatabaseWatch {
     start_watching(
         database,
+        Default::default(),
         Arc::clone(&UNRESTRICTED_SOURCES),
         classifier,
         Arc::new(now),

@@ -1,18 +1,21 @@
-//! Keeps the privileges of a database's restricted role and writer role current as tables and
+//! Keeps the privileges of the limited roles that the edge follows current as tables and
 //! classifications change. The main login makes the grants, so it must own the tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use writ_decision::limited_roles::LimitedRole;
 use writ_edge_postgres::policy_gate::hardening::{
-    ReadableColumns, RelationRepair, RolePlan, RolePrivileges, privileges_query,
+    RelationRepair, RolePrivileges, RoleState, map_role_plans, privileges_query,
     role_fingerprint_query,
 };
 use writ_edge_postgres::policy_gate::state::DatabaseState;
-use writ_model::config::{Database, LoginKind};
+use writ_model::config::Database;
 
-use super::{PostgresReadError, expect_single_text_value, open_read_only_connection, run_query};
+use crate::engines::postgres::database::{
+    PostgresReadError, expect_single_text_value, open_read_only_connection, run_query,
+};
 use crate::engines::postgres::upstream::{QueryError, UpstreamConnection};
 use crate::upstream::ConnectTarget;
 
@@ -23,56 +26,61 @@ const REPAIR_COOLDOWN: Duration = Duration::from_secs(60);
 /// concurrent update of the catalog.
 const CONFLICT_SQLSTATES: [&str; 4] = ["55P03", "40P01", "57014", "XX000"];
 
-/// The privileges of each limited role that a database has.
-pub(crate) type PrivilegesByLogin = BTreeMap<LoginKind, Arc<RolePrivileges>>;
+/// The followed roles with their privileges, by name.
+pub(crate) type RoleStates = BTreeMap<String, RoleState>;
 
-/// Reads the privileges of the database's limited roles.
-pub(super) async fn read_privileges(
+/// Reads the privileges of one role.
+pub(super) async fn read_role_privileges(
     upstream: &mut UpstreamConnection,
     database: &Database,
-) -> Result<PrivilegesByLogin, PostgresReadError> {
-    let mut all = PrivilegesByLogin::new();
-    for kind in LoginKind::LIMITED {
-        let Some(login) = database.limited_login(kind) else { continue };
-        let json = expect_single_text_value(
-            run_query(upstream, &privileges_query(&login.username, &database.username)).await?,
-        )?;
-        all.insert(
-            kind,
-            serde_json::from_str(&json).map(Arc::new).map_err(|_| PostgresReadError::Shape)?,
-        );
+    role: &LimitedRole,
+) -> Result<RolePrivileges, PostgresReadError> {
+    let rows = run_query(upstream, &privileges_query(database, role)).await?;
+    serde_json::from_str(&expect_single_text_value(rows)?).map_err(|_| PostgresReadError::Shape)
+}
+
+/// Reads the privileges of the followed roles.
+pub(in crate::engines::postgres::database) async fn read_privileges(
+    upstream: &mut UpstreamConnection,
+    database: &Database,
+    roles: &[Arc<LimitedRole>],
+) -> Result<RoleStates, PostgresReadError> {
+    let mut all = RoleStates::new();
+    for role in roles {
+        let privileges = Arc::new(read_role_privileges(upstream, database, role).await?);
+        all.insert(role.name.clone(), RoleState { role: Arc::clone(role), privileges });
     }
     Ok(all)
 }
 
-/// Returns a value that changes with the attributes and memberships of the database's limited roles.
-pub(super) async fn roles_fingerprint(
+/// Returns a value that changes with the list of followed roles, and with their attributes and memberships.
+pub(in crate::engines::postgres::database) async fn roles_fingerprint(
     upstream: &mut UpstreamConnection,
-    database: &Database,
+    roles: &[Arc<LimitedRole>],
 ) -> Result<String, PostgresReadError> {
-    let mut all = String::new();
-    for login in LoginKind::LIMITED.into_iter().filter_map(|kind| database.limited_login(kind)) {
-        all += &expect_single_text_value(
-            run_query(upstream, &role_fingerprint_query(&login.username)).await?,
-        )?;
+    if roles.is_empty() {
+        return Ok(String::new());
     }
-    Ok(all)
+
+    let names: Vec<&str> = roles.iter().map(|role| role.name.as_str()).collect();
+    let rows = run_query(upstream, &role_fingerprint_query(&names)).await?;
+    Ok(expect_single_text_value(rows)? + &names.join(" "))
 }
 
-type Repairs = Vec<(LoginKind, RelationRepair)>;
+/// Repairs, each with the name of its role.
+type Repairs = Vec<(String, RelationRepair)>;
 
-/// Returns the repairs that the roles need. Analyzing the views can take a while.
+/// Returns the repairs that the roles need, those of a base role first. Analyzing the views can take a while.
 async fn needed_privilege_repairs(state: &Arc<DatabaseState>) -> Repairs {
     let state = Arc::clone(state);
     let compare = move || {
-        let readable = ReadableColumns::new(&state.catalog, state.sensitive_columns());
-        let existing = state.roles.privileges.iter().filter(|(_, privileges)| privileges.exists());
-        let of_role = |(kind, privileges): (&LoginKind, &Arc<RolePrivileges>)| {
-            let repairs = RolePlan { kind: *kind, name: "", readable: &readable, privileges }
-                .repair_transactions();
-            repairs.into_iter().map(|repair| (*kind, repair)).collect::<Repairs>()
-        };
-        existing.flat_map(of_role).collect()
+        let own_roles = state.roles.iter().filter(|(_, privileges)| privileges.is_own());
+        let mut repairs = Repairs::new();
+        map_role_plans(&state.catalog, state.sensitive_columns(), own_roles, |plan| {
+            let of_role = plan.repair_transactions().into_iter();
+            repairs.extend(of_role.map(|repair| (plan.role.name.clone(), repair)));
+        });
+        repairs
     };
     tokio::task::spawn_blocking(compare).await.unwrap_or_default()
 }
@@ -91,7 +99,7 @@ pub(super) struct RepairOutcome {
     /// True if a privilege may have changed.
     pub(super) has_run: bool,
     /// The tables on which a role keeps a dangerous privilege although it was revoked.
-    pub(super) excess: BTreeSet<(LoginKind, u32)>,
+    pub(super) excess: BTreeSet<(String, u32)>,
 }
 
 /// The progress of one database's repairs.
@@ -99,7 +107,7 @@ pub(super) struct RepairOutcome {
 pub(super) struct GrantKeeper {
     /// The last state that left nothing to do.
     settled_state: Option<Arc<DatabaseState>>,
-    attempts: BTreeMap<(LoginKind, u32), Attempt>,
+    attempts: BTreeMap<(String, u32), Attempt>,
 }
 
 impl GrantKeeper {
@@ -115,7 +123,7 @@ impl GrantKeeper {
         state: &Arc<DatabaseState>,
         is_current: bool,
     ) -> Option<RepairOutcome> {
-        let has_limited_roles = !state.roles.privileges.is_empty();
+        let has_limited_roles = !state.roles.by_name.is_empty();
         if !has_limited_roles || self.is_settled_for(state) {
             return None;
         }
@@ -129,7 +137,7 @@ impl GrantKeeper {
         // A repair that was attempted recently waits for its cooldown to pass.
         let due: Repairs = needed
             .into_iter()
-            .filter(|(kind, repair)| !self.is_cooling_down(*kind, repair))
+            .filter(|(role, repair)| !self.is_cooling_down(role, repair))
             .filter(|(_, repair)| is_current || repair.is_new)
             .collect();
 
@@ -147,11 +155,16 @@ impl GrantKeeper {
         Some(RepairOutcome { has_run, excess })
     }
 
+    /// Lets every repair run again at once.
+    pub(super) fn forget_attempts(&mut self) {
+        *self = Self::default();
+    }
+
     /// Marks each attempt whose repair is no longer `needed` as successful, and forgets it once its
     /// cooldown has passed.
-    fn update_earlier_attempts(&mut self, needed: &[(LoginKind, RelationRepair)]) {
+    fn update_earlier_attempts(&mut self, needed: &[(String, RelationRepair)]) {
         let needed_keys: BTreeSet<_> =
-            needed.iter().map(|(kind, repair)| (*kind, repair.oid)).collect();
+            needed.iter().map(|(role, repair)| (role.clone(), repair.oid)).collect();
         self.attempts.retain(|key, attempt| {
             if needed_keys.contains(key) {
                 return true;
@@ -165,32 +178,35 @@ impl GrantKeeper {
     /// already failed to remove.
     fn find_unremoved_dangerous_privileges(
         &self,
-        needed: &[(LoginKind, RelationRepair)],
-    ) -> BTreeSet<(LoginKind, u32)> {
+        needed: &[(String, RelationRepair)],
+    ) -> BTreeSet<(String, u32)> {
         let mut unremoved = BTreeSet::new();
-        for (kind, repair) in needed {
-            if let Some(attempt) = self.earlier_attempt_of(*kind, repair)
+        for (role, repair) in needed {
+            if let Some(attempt) = self.earlier_attempt_of(role, repair)
                 && repair.is_dangerous
                 && !attempt.has_succeeded
             {
-                unremoved.insert((*kind, repair.oid));
+                unremoved.insert((role.clone(), repair.oid));
             }
         }
         unremoved
     }
 
     /// Returns true if `repair` ran too recently to be repeated. The cooldown does not apply if a
-    /// revoked privilege has been granted again.
-    fn is_cooling_down(&self, kind: LoginKind, repair: &RelationRepair) -> bool {
-        self.earlier_attempt_of(kind, repair).is_some_and(|attempt| {
-            let is_granted_again = attempt.has_succeeded && repair.revokes;
-            attempt.at.elapsed() < REPAIR_COOLDOWN && !is_granted_again
+    /// revoked privilege has been granted again, or if a schema has been created again.
+    fn is_cooling_down(&self, role: &str, repair: &RelationRepair) -> bool {
+        self.earlier_attempt_of(role, repair).is_some_and(|attempt| {
+            let is_needed_again =
+                attempt.has_succeeded && (repair.revokes || repair.is_of_schemas());
+            attempt.at.elapsed() < REPAIR_COOLDOWN && !is_needed_again
         })
     }
 
     /// Returns the last attempt on the relation of `repair`, if it ran the same SQL.
-    fn earlier_attempt_of(&self, kind: LoginKind, repair: &RelationRepair) -> Option<&Attempt> {
-        self.attempts.get(&(kind, repair.oid)).filter(|attempt| attempt.sql == repair.sql)
+    fn earlier_attempt_of(&self, role: &str, repair: &RelationRepair) -> Option<&Attempt> {
+        self.attempts
+            .get(&(role.to_owned(), repair.oid))
+            .filter(|attempt| attempt.sql == repair.sql)
     }
 
     /// Returns true if the last state that left nothing to repair is equivalent to `state`.
@@ -209,8 +225,10 @@ impl GrantKeeper {
     ) -> Result<bool, PostgresReadError> {
         let mut upstream = open_read_only_connection(target).await?;
         let mut has_attempted = false;
-        for (kind, RelationRepair { oid, sql, .. }) in repairs {
-            let transaction = format!("BEGIN READ WRITE; {sql} COMMIT");
+        for (role, RelationRepair { oid, sql, revokes, .. }) in repairs {
+            // A grant that a crash loses is made again, so it need not wait for the disk.
+            let durability = if revokes { "" } else { "SET LOCAL synchronous_commit = off;" };
+            let transaction = format!("BEGIN READ WRITE; {durability} {sql} COMMIT");
             match run_query(&mut upstream, &transaction).await {
                 Ok(_) => {}
                 Err(PostgresReadError::Query(QueryError::Server(server_error))) => {
@@ -220,8 +238,8 @@ impl GrantKeeper {
                         continue;
                     }
                     tracing::warn!(
-                        database = %target.database.name, relation = oid, error = %server_error,
-                        "the main login cannot update the privileges of the {}; run `writ databases harden --apply`", kind.as_str()
+                        database = %target.database.name, role, relation = oid, error = %server_error,
+                        "the main login cannot update a role's privileges; run `writ databases harden --apply`"
                     );
                 }
                 Err(error) => return Err(error),
@@ -231,7 +249,7 @@ impl GrantKeeper {
             // successful only when a later check finds the privileges right.
             has_attempted = true;
             let attempt = Attempt { sql, at: Instant::now(), has_succeeded: false };
-            self.attempts.insert((kind, oid), attempt);
+            self.attempts.insert((role, oid), attempt);
         }
 
         upstream.close().await;

@@ -1,0 +1,245 @@
+//! `writ databases harden`: sets up, prints or checks a database's limited roles. An edge does the work.
+
+use serde_json::{Value, json};
+use writ_decision::limited_roles::{
+    AdministratorLogin, RoleAction, RoleReport, RoleRequest, RoleSetupError, RoleStatus,
+};
+use writ_model::config::{Database, LoginKind};
+use writ_model::database_reference::qualified_name;
+use writ_proto::v1;
+use writ_proto::v1::command::Command;
+
+use super::databases::{set_role_options, wait_until_edge_serves};
+use crate::args::{AdministratorOptions, HardenArgs};
+use crate::client::{self, AdminClient};
+use crate::failure::{CommandOutcome, Failure, Result};
+use crate::output::{OutputFormat, print_json, print_note, print_rows_wrapped};
+use crate::role_client::ask_edge;
+use crate::settings::ClientSettings;
+
+const PROBLEM_COLUMNS: [(&str, &str); 3] =
+    [("ROLE", "role"), ("OBJECT", "object"), ("PROBLEM", "description")];
+
+/// Runs `writ databases harden`. Without `--apply` or `--check`, it prints the SQL that sets up the roles.
+pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<CommandOutcome> {
+    let mut admin = client::connect(settings).await?;
+    let entry = client::find_database(&mut admin, &args.name).await?;
+    let target = RoleTarget { settings, database: &args.name, edge: args.edge.as_deref() };
+
+    if args.check {
+        let report = target.ask(&RoleRequest::new(RoleAction::Check)).await?;
+        return Ok(print_check(&target, &entry, &report));
+    }
+
+    let action = if args.apply { RoleAction::Apply } else { RoleAction::Script };
+    let administrator = read_administrator_login(&args.administrator)?;
+    let request =
+        RoleRequest { administrator, takes_over: args.take_over, ..RoleRequest::new(action) };
+    if !args.apply {
+        print_script(&target, &entry, &target.ask(&request).await?);
+        return Ok(CommandOutcome::Done);
+    }
+
+    let mut new_entry = entry.clone();
+    set_role_options(&mut new_entry, &args.roles);
+    let has_new_settings = new_entry != entry;
+    if has_new_settings || entry.no_roles {
+        new_entry.no_roles = false;
+        change_entry(&target, &mut admin, new_entry, has_new_settings, &request).await?;
+    }
+
+    let report = target.ask(&request).await?;
+    print_roles(&args.name, &report);
+    print_problems(settings, &report);
+    Ok(CommandOutcome::Done)
+}
+
+/// The database that a command asks about, and the edge that answers.
+pub(crate) struct RoleTarget<'a> {
+    pub(crate) settings: &'a ClientSettings,
+    /// The database as the user named it, possibly with its environment.
+    pub(crate) database: &'a str,
+    pub(crate) edge: Option<&'a str>,
+}
+
+impl RoleTarget<'_> {
+    /// Sends a request. If the database login may not create roles, this prints the user's choices.
+    pub(crate) async fn ask(&self, request: &RoleRequest) -> Result<RoleReport> {
+        match ask_edge(self.settings, self.database, self.edge, request).await? {
+            Err(RoleSetupError::NotPermitted(reason)) => Err(self.offer_choices(&reason)),
+            answer => Ok(answer?),
+        }
+    }
+
+    fn offer_choices(&self, reason: &str) -> Failure {
+        let harden = format!("writ databases harden {}", self.database);
+        print_note(&format!(
+            "The roles of {} need a database login that may create roles. Choose one way:\n  \
+             Use an administrator's login once:  {harden} --apply --admin-username ROLE\n  \
+             Have a DBA run the SQL:             {harden} > roles.sql\n  \
+             Let only the edge enforce masks:    add the database with --no-roles",
+            self.database
+        ));
+        Failure::other(format!("the roles were not set up: {reason}"))
+    }
+}
+
+/// Returns the login that the options name. The password comes from a variable, or else from standard input.
+pub(super) fn read_administrator_login(
+    options: &AdministratorOptions,
+) -> Result<Option<AdministratorLogin>> {
+    let Some(username) = options.admin_username.clone() else { return Ok(None) };
+    let password = match &options.admin_password_variable {
+        Some(variable) => std::env::var(variable)
+            .map_err(|_| Failure::usage(format!("set {variable} to the password of {username}")))?,
+        None => super::auth::read_without_echo(&format!("database password for {username}"))?,
+    };
+    Ok(Some(AdministratorLogin { username, password }))
+}
+
+/// Turns the roles on, or changes their settings. Sessions with masks are refused from then until the roles exist, so this
+/// first checks that `request` can create them.
+async fn change_entry(
+    target: &RoleTarget<'_>,
+    admin: &mut AdminClient,
+    entry: v1::Database,
+    has_new_settings: bool,
+    request: &RoleRequest,
+) -> Result<()> {
+    // The control plane hides the user name from everybody but administrators.
+    if entry.username.is_empty() {
+        return Err(Failure::other("only an administrator can set up a database's roles"));
+    }
+    if !entry.roles.is_empty() {
+        return Err(Failure::other(format!(
+            "{} maps principals to roles with --role; limit the privileges of those roles instead",
+            target.database
+        )));
+    }
+
+    let plan = target.ask(&RoleRequest { action: RoleAction::Plan, ..request.clone() }).await?;
+    let must_create = has_new_settings || plan.roles.iter().any(|role| !role.exists);
+    if must_create && !plan.may_create_roles {
+        let login = request.administrator.as_ref().map_or(&entry.username, |it| &it.username);
+        return Err(target.offer_choices(&format!("{login} may not create roles")));
+    }
+
+    let command = Command::AddDatabase(v1::AddDatabase { database: Some(entry.clone()) });
+    let reply = client::submit(admin, command).await?;
+    wait_until_edge_serves(admin, &entry, reply.epoch).await
+}
+
+/// Says which roles a new entry creates on its server.
+pub(crate) fn announce_roles(database: &Database) -> Option<String> {
+    let settings = database.limited_roles.as_deref()?;
+    let [restricted, writer] = LoginKind::LIMITED.map(|kind| settings.base_role_name(kind));
+    Some(format!(
+        "creates the roles {restricted} and {writer} on the server, and others that policy needs"
+    ))
+}
+
+/// Sets up the roles of an entry that an edge already serves, and prints the result as notes.
+pub(crate) async fn set_up_new_roles(
+    settings: &ClientSettings,
+    entry: &v1::Database,
+    administrator: Option<AdministratorLogin>,
+) -> Result<()> {
+    let database = &qualified_name(&entry.environment, &entry.name);
+    let target = RoleTarget { settings, database, edge: None };
+    let request = RoleRequest { administrator, ..RoleRequest::new(RoleAction::Apply) };
+
+    let report = target.ask(&request).await.map_err(|failure| {
+        Failure::other(format!(
+            "{failure}. Until then, {database} refuses sessions that have masks"
+        ))
+    })?;
+    print_roles(&entry.name, &report);
+    print_notes(&report);
+    if !report.problems.is_empty() {
+        print_note(&format!(
+            "note: the roles have {} problems, which `writ databases harden {database} --check` lists",
+            report.problems.len()
+        ));
+    }
+    Ok(())
+}
+
+fn describe_role(role: &RoleStatus) -> String {
+    if role.reads.is_empty() {
+        return "reads no sensitive column".to_owned();
+    }
+    format!("also reads {} ({})", role.reads, role.needed_by)
+}
+
+fn print_roles(database: &str, report: &RoleReport) {
+    let width = report.roles.iter().map(|role| role.name.len()).max().unwrap_or_default();
+    let mut text = format!("{database} uses these roles:");
+    for role in &report.roles {
+        text += &format!("\n  {:width$}  {}", role.name, describe_role(role));
+    }
+    print_note(&text);
+}
+
+fn print_problems(settings: &ClientSettings, report: &RoleReport) {
+    let mut rows: Vec<Value> = Vec::new();
+    for it in &report.problems {
+        rows.push(json!({ "role": it.role, "problem": it.kind, "object": it.object, "description": it.description }));
+    }
+    print_rows_wrapped(
+        settings.format,
+        &PROBLEM_COLUMNS,
+        &rows,
+        "the roles have the right privileges",
+    );
+    print_notes(report);
+}
+
+fn print_notes(report: &RoleReport) {
+    for note in &report.notes {
+        print_note(&format!("note: {note}"));
+    }
+}
+
+/// Prints the result of `--check`. Returns `No` if there is a problem, or if the database does not use its roles.
+fn print_check(
+    target: &RoleTarget<'_>,
+    entry: &v1::Database,
+    report: &RoleReport,
+) -> CommandOutcome {
+    let database = target.database;
+    if !entry.no_roles {
+        print_roles(database, report);
+    }
+    print_problems(target.settings, report);
+
+    let apply = format!("`writ databases harden {database} --apply`");
+    if entry.no_roles {
+        print_note(&format!(
+            "{database} uses no roles, so only the edge enforces masks. {apply} sets them up."
+        ));
+    } else if !report.problems.is_empty() {
+        print_note(&format!(
+            "{apply} creates missing roles and resets their own grants. Change the rest by hand, including grants to PUBLIC."
+        ));
+    } else {
+        return CommandOutcome::Done;
+    }
+    CommandOutcome::No
+}
+
+fn print_script(target: &RoleTarget<'_>, entry: &v1::Database, report: &RoleReport) {
+    match target.settings.format {
+        OutputFormat::Json => {
+            let roles: Vec<&String> = report.roles.iter().map(|role| &role.name).collect();
+            print_json(&json!({ "roles": roles, "script": report.script }));
+        }
+        OutputFormat::Table => print!("{}", report.script),
+    }
+    print_notes(report);
+    if entry.no_roles {
+        print_note(&format!(
+            "note: nothing was changed. After this SQL has run, use the roles with `writ databases harden {} --apply`",
+            target.database
+        ));
+    }
+}

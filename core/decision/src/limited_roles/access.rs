@@ -1,0 +1,303 @@
+//! Describes the sensitive columns that a session's role must be able to read.
+//!
+//! The description names tags, and not columns, wherever policy does. A role therefore keeps its name when a
+//! migration adds a sensitive column.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use writ_model::config::PolicyFile;
+use writ_model::digest::DigestBuilder;
+use writ_model::ids::DETECTED_TAGS;
+use writ_model::limited_role::ROLE_DIGEST_DIGITS;
+use writ_model::mask::{ColumnMask, UNCLASSIFIED};
+use writ_model::{ColumnMasks, ColumnRef, Denial, MaskKind, Tag};
+use writ_policy::{
+    ColumnSensitivity, Policies, PolicySubject, ReferenceKind, RequestContext, find_references,
+};
+
+use crate::access_summary::describe_mask_kind;
+
+/// The most schemas and tables for which policy is asked separately. Further ones are described by column.
+const NAMED_SCOPES_MAX: usize = 32;
+/// A name that stands for any schema or table that no rule names.
+const ANY_NAME: &str = "writ_any";
+
+/// The reason that a role needs a column's real values.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct ColumnUse {
+    /// The mask, or `None` if sessions see the values. Every constant mask is `Redact` here.
+    mask: Option<MaskKind>,
+    /// True if sessions may search by the real value.
+    may_match: bool,
+}
+
+impl ColumnUse {
+    /// The use of a column that the role must not read.
+    const NONE: Self = Self { mask: Some(MaskKind::Redact), may_match: false };
+
+    fn under_masks(masks: &ColumnMasks, column: &ColumnRef) -> Self {
+        let of_relation = masks.masks_of_relation(&column.schema, &column.relation);
+        let mask = match of_relation.and_then(|masks| masks.get(&column.column)) {
+            None => None,
+            Some(ColumnMask { kind: MaskKind::Null, .. }) => Some(MaskKind::Redact),
+            Some(mask) => Some(mask.kind.clone()),
+        };
+        Self { mask, may_match: masks.may_match_real_values(column) }
+    }
+
+    /// Returns the use of a column that has the tags of both uses, as policy combines them.
+    fn combine(self, other: Self) -> Self {
+        match (self.mask.clone(), other.mask.clone()) {
+            (None, _) => other,
+            (_, None) => self,
+            (Some(own_mask), Some(other_mask)) => Self {
+                mask: Some(own_mask.combine(other_mask)),
+                may_match: self.may_match && other.may_match,
+            },
+        }
+    }
+
+    fn describe(&self) -> String {
+        match (&self.mask, self.may_match) {
+            (None, _) => "unmasked".to_owned(),
+            (Some(MaskKind::Redact), _) => "to match".to_owned(),
+            (Some(mask), false) => format!("for {}", describe_mask_kind(mask)),
+            (Some(mask), true) => format!("to match and for {}", describe_mask_kind(mask)),
+        }
+    }
+}
+
+/// The uses of the tags that are readable in one scope.
+type TagUses = BTreeMap<Tag, ColumnUse>;
+
+/// The sensitive columns that a role reads, so that its sessions can see them, match them or compute masks from them.
+///
+/// Each key is a scope: no name for the database, or the path of a schema, a table or a column. The narrowest scope applies.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ColumnAccess(BTreeMap<Vec<String>, TagUses>);
+
+/// Asks policy for one principal's masks in one database.
+#[derive(Debug, Clone, Copy)]
+pub struct MaskEvaluator<'a> {
+    /// The compiled policies.
+    pub policies: &'a Policies,
+    /// Their source, without the default pack.
+    pub files: &'a [PolicyFile],
+    /// The principal and the database.
+    pub subject: PolicySubject<'a>,
+    /// The circumstances of the session.
+    pub context: &'a RequestContext,
+    /// The database's sensitive columns.
+    pub sensitive: &'a [ColumnSensitivity],
+}
+
+impl MaskEvaluator<'_> {
+    /// Returns the access that a session with these `masks` needs. Fails if a rule cannot be evaluated (C5).
+    pub fn access_for_session(&self, masks: &ColumnMasks) -> Result<ColumnAccess, Denial> {
+        // Most sessions read no sensitive column, and need no further questions.
+        let is_unused = |column| ColumnUse::under_masks(masks, column) == ColumnUse::NONE;
+        if self.policies.masks_depend_only_on_tags()
+            && tags_by_column(self.sensitive).into_keys().all(is_unused)
+        {
+            return Ok(ColumnAccess::default());
+        }
+        self.access_for_any_schema(masks)
+    }
+
+    /// Like [`Self::access_for_session`], but also covers tags that no column has yet.
+    pub(super) fn access_for_any_schema(
+        &self,
+        masks: &ColumnMasks,
+    ) -> Result<ColumnAccess, Denial> {
+        let columns = tags_by_column(self.sensitive);
+        let known_tags = DETECTED_TAGS.into_iter().chain([UNCLASSIFIED]);
+        let mut tags: BTreeSet<Tag> = known_tags.filter_map(|tag| tag.parse().ok()).collect();
+        tags.extend(columns.values().flatten().copied().cloned());
+
+        // A scope sorts before the scopes inside it, so each is compared with what it would inherit.
+        let mut access = ColumnAccess::default();
+        for scope in self.named_scopes() {
+            let uses = self.uses_in_scope(&scope, &tags)?;
+            if uses != access.uses_at(&scope).cloned().unwrap_or_default() {
+                access.0.insert(scope, uses);
+            }
+        }
+
+        // A rule can single out columns in other ways. The session's real masks have the last word.
+        for (column, column_tags) in columns {
+            let real_use = ColumnUse::under_masks(masks, column);
+            if access.use_of(column, &column_tags) != real_use {
+                let uses = column_tags.into_iter().map(|tag| (tag.clone(), real_use.clone()));
+                access.0.insert(path_of(column), uses.collect());
+            }
+        }
+        Ok(access)
+    }
+
+    /// Returns the database, and those of its schemas and tables whose masks a rule may set by name.
+    fn named_scopes(&self) -> BTreeSet<Vec<String>> {
+        let mut scopes = BTreeSet::from([Vec::new()]);
+        if self.policies.masks_depend_only_on_tags() {
+            return scopes;
+        }
+
+        for reference in self.files.iter().flat_map(find_references) {
+            let is_scope = matches!(reference.kind, ReferenceKind::Schema | ReferenceKind::Table);
+            let mut path = reference.name.split('/');
+            if is_scope && path.next() == Some(self.subject.database.name.as_str()) {
+                scopes.insert(path.take(2).map(str::to_owned).collect());
+            }
+        }
+        scopes.into_iter().take(1 + NAMED_SCOPES_MAX).collect()
+    }
+
+    /// Asks policy about a new column with each of the `tags` in a scope.
+    fn uses_in_scope(&self, scope: &[String], tags: &BTreeSet<Tag>) -> Result<TagUses, Denial> {
+        let name_at = |depth: usize| scope.get(depth).map_or(ANY_NAME, String::as_str).to_owned();
+        let mut probes = Vec::new();
+        for (number, tag) in tags.iter().enumerate() {
+            let column = format!("{ANY_NAME}_{number}");
+            let column = ColumnRef { schema: name_at(0), relation: name_at(1), column };
+            probes.push(ColumnSensitivity { column, tag: tag.clone() });
+        }
+
+        let masks = self.policies.masks(&self.subject, self.context, &probes)?;
+        let mut uses = TagUses::new();
+        for ColumnSensitivity { column, tag } in probes {
+            let column_use = ColumnUse::under_masks(&masks, &column);
+            if column_use != ColumnUse::NONE {
+                uses.insert(tag, column_use);
+            }
+        }
+        Ok(uses)
+    }
+}
+
+impl ColumnAccess {
+    /// Returns true if no sensitive column is readable.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns true if a session computes a mask that needs the mask key.
+    #[must_use]
+    pub fn needs_mask_key(&self) -> bool {
+        let mut uses = self.0.values().flat_map(BTreeMap::values);
+        uses.any(|it| it.mask.as_ref().is_some_and(MaskKind::needs_mask_key))
+    }
+
+    /// Returns the masks of the role's sessions on the user's `sensitive` columns. Every constant mask is `Redact`.
+    #[must_use]
+    pub fn masks(&self, sensitive: &[ColumnSensitivity]) -> ColumnMasks {
+        let mut masks = ColumnMasks::default();
+        for (column, tags) in tags_by_column(sensitive) {
+            let ColumnUse { mask, may_match } = self.use_of(column, &tags);
+            if let (Some(kind), Some(&tag)) = (mask, tags.last()) {
+                let mask = ColumnMask { kind, tag: tag.clone() };
+                masks.insert(&column.schema, &column.relation, &column.column, mask);
+                masks.set_may_match_real_values(column.clone(), may_match);
+            }
+        }
+        masks
+    }
+
+    /// Describes the readable columns, as in `pii.* unmasked; payment.card for a part`.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        self.describe_uses(|_| true)
+    }
+
+    /// Describes the columns that are masked although the role reads them. Only the edge protects those.
+    #[must_use]
+    pub fn describe_masked(&self) -> String {
+        self.describe_uses(|column_use| column_use.mask.is_some())
+    }
+
+    fn describe_uses(&self, is_listed: impl Fn(&ColumnUse) -> bool) -> String {
+        let mut parts = Vec::new();
+        for (scope, uses) in &self.0 {
+            let describe =
+                |it: &ColumnUse| (*it != ColumnUse::NONE && is_listed(it)).then(|| it.describe());
+            let place =
+                if scope.is_empty() { String::new() } else { format!(" in {}", scope.join(".")) };
+            for (purpose, tags) in group_tags(uses, describe) {
+                parts.push(format!("{tags}{place} {purpose}"));
+            }
+        }
+        parts.join("; ")
+    }
+
+    /// Returns the digits that identify this access in a role's name. A change of the encoding renames the roles.
+    ///
+    /// A whole family of tags counts as one, so that `pii.*` keeps its role when a new version detects another tag.
+    pub(super) fn short_digest(&self) -> String {
+        let mut digest = DigestBuilder::new("writ column access 1");
+        for (scope, uses) in &self.0 {
+            let encode =
+                |it: &ColumnUse| Some(serde_json::json!([it.mask, it.may_match]).to_string());
+            let groups = group_tags(uses, encode).into_iter().flat_map(<[String; 2]>::from);
+            digest.field(scope).field(&Vec::from_iter(groups));
+        }
+
+        let bytes = digest.finish().into_iter().take(ROLE_DIGEST_DIGITS / 2);
+        bytes.map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// Returns the uses in the narrowest scope that contains `path`.
+    fn uses_at(&self, path: &[String]) -> Option<&TagUses> {
+        (0..=path.len()).rev().find_map(|length| self.0.get(path.get(..length)?))
+    }
+
+    fn use_of(&self, column: &ColumnRef, tags: &[&Tag]) -> ColumnUse {
+        if self.is_empty() {
+            return ColumnUse::NONE;
+        }
+
+        let uses = self.uses_at(&path_of(column));
+        let use_of_tag =
+            |tag: &&Tag| uses.and_then(|uses| uses.get(*tag)).cloned().unwrap_or(ColumnUse::NONE);
+        tags.iter().map(use_of_tag).reduce(ColumnUse::combine).unwrap_or(ColumnUse::NONE)
+    }
+}
+
+fn path_of(column: &ColumnRef) -> Vec<String> {
+    vec![column.schema.clone(), column.relation.clone(), column.column.clone()]
+}
+
+/// Returns the tags of each sensitive column outside the system catalogs, on which Writ grants nothing.
+fn tags_by_column(sensitive: &[ColumnSensitivity]) -> BTreeMap<&ColumnRef, Vec<&Tag>> {
+    let mut columns: BTreeMap<&ColumnRef, Vec<&Tag>> = BTreeMap::new();
+    for ColumnSensitivity { column, tag } in sensitive {
+        if !writ_model::config::DatabaseEngine::is_catalog_schema(&column.schema) {
+            columns.entry(column).or_default().push(tag);
+        }
+    }
+    columns
+}
+
+/// Returns each label that `label_of` gives to a use, with the list of the tags that have it.
+fn group_tags(
+    uses: &TagUses,
+    label_of: impl Fn(&ColumnUse) -> Option<String>,
+) -> Vec<(String, String)> {
+    let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (tag, column_use) in uses {
+        if let Some(label) = label_of(column_use) {
+            groups.entry(label).or_default().push(tag.as_str());
+        }
+    }
+    groups.into_iter().map(|(label, tags)| (label, abbreviate_tags(&tags))).collect()
+}
+
+/// Lists tags, with `pii.*` in place of all detected tags of that family.
+fn abbreviate_tags(tags: &[&str]) -> String {
+    let mut names = BTreeSet::new();
+    for tag in tags {
+        let family = tag.split_inclusive('.').next().unwrap_or(tag);
+        let mut members = DETECTED_TAGS.iter().filter(|it| it.starts_with(family));
+        let is_complete = DETECTED_TAGS.contains(tag) && members.all(|it| tags.contains(it));
+        names.insert(if is_complete { format!("{family}*") } else { (*tag).to_owned() });
+    }
+    Vec::from_iter(names).join(", ")
+}

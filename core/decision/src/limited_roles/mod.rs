@@ -1,0 +1,57 @@
+//! The limited roles of a database: one for each set of readable columns, read-only or writing (E9, ADR 29).
+
+mod access;
+mod planning;
+mod requests;
+
+use writ_model::config::LoginKind;
+use writ_model::limited_role::RoleSettings;
+
+pub use access::{ColumnAccess, MaskEvaluator};
+pub use planning::{PlannedRole, RolePlanner, TooManyRoles};
+pub use requests::{
+    AdministratorLogin, ROLES_APPLICATION_NAME, RoleAction, RoleProblem, RoleReport, RoleRequest,
+    RoleSetupError, RoleStatus,
+};
+
+/// The most limited roles that a database may have. Each adds to the privileges that the server stores and checks.
+pub const ROLES_MAX: usize = 64;
+
+/// A database role with which sessions that have masks log in.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LimitedRole {
+    /// Whether it can change rows.
+    pub kind: LoginKind,
+    /// Its name on the server. Every edge computes the same name from the same policy.
+    pub name: String,
+    /// The name of the role of this kind that reads no sensitive column. Any other role is a member of it.
+    pub base_name: String,
+    /// The sensitive columns that it reads.
+    pub access: ColumnAccess,
+}
+
+impl LimitedRole {
+    /// Returns the role of a kind that has this access.
+    #[must_use]
+    pub fn new(settings: &RoleSettings, kind: LoginKind, access: ColumnAccess) -> Self {
+        let base_name = settings.base_role_name(kind);
+        let name = if access.is_empty() {
+            base_name.clone()
+        } else {
+            format!("{base_name}_{}", access.short_digest())
+        };
+        Self { kind, name, base_name, access }
+    }
+
+    /// Returns the role of a kind that reads no sensitive column.
+    #[must_use]
+    pub fn base(settings: &RoleSettings, kind: LoginKind) -> Self {
+        Self::new(settings, kind, ColumnAccess::default())
+    }
+
+    /// Returns true if the role reads no sensitive column.
+    #[must_use]
+    pub fn is_base(&self) -> bool {
+        self.access.is_empty()
+    }
+}
