@@ -69,6 +69,41 @@ def test_an_account_with_too_many_privileges_is_not_used(dev, server):
     assert login_error(url_of(dev, "DEVELOPER")) is None
 
 
+def test_an_account_has_no_privilege_that_the_main_login_lacks(dev, server):
+    update = "UPDATE people SET visits = 300 WHERE id = 3"
+    with Connection(server.root_url) as root:
+        root.rows("REVOKE UPDATE ON app.* FROM app")
+        root.rows("GRANT UPDATE (nickname) ON app.people TO app")
+    try:
+        assert "has UPDATE, which the main login lacks" in harden(dev, "--check", check=False).stdout
+        with connect_directly_as(dev, "app_writer") as writer:
+            assert not writer.query(update).error, "control"
+
+        assert "the right privileges" in apply(dev).stdout
+        with connect_directly_as(dev, "app_writer") as writer:
+            assert writer.query(update).error.number == 1143
+            assert not writer.query("UPDATE people SET nickname = 'plum-3' WHERE id = 3").error
+    finally:
+        with Connection(server.root_url) as root:
+            root.rows("GRANT UPDATE ON app.* TO app")
+            root.rows("REVOKE UPDATE (nickname) ON app.people FROM app")
+        apply(dev)
+
+
+def test_a_reader_gets_null_for_a_redacted_number_and_a_developer_a_constant(dev):
+    def visits(who):
+        with connect(dev, who) as session:
+            return session.value("SELECT visits FROM people WHERE id = 5")
+
+    dev.writ("databases", "classify", "app", "app.people.visits", "--set", "pii.financial", "--ahead", token="ADMIN")
+    try:
+        until("the mask", lambda: visits("DEVELOPER") == "0")
+        assert visits("ANALYST") is None
+    finally:
+        dev.writ("databases", "classify", "app", "app.people.visits", "--reset", token="ADMIN")
+        until("the real value", lambda: visits("DEVELOPER") == "5")
+
+
 def test_an_account_with_another_password_is_reset_only_on_request(dev, server):
     with Connection(server.root_url) as root:
         root.rows("ALTER USER app_writer IDENTIFIED BY 'of-another-application'")

@@ -4,7 +4,7 @@ use writ_decision::limited_roles::{
     LimitedRole, RoleAction, RoleProblem, RoleReport, RoleRequest, RoleSetupError,
 };
 use writ_edge_mysql::accounts::{
-    AccountGrants, GRANTS_QUERY, grant_object, quote_account, setup_statements,
+    AccountGrants, GRANTS_QUERY, ServerSchemas, WantedGrants, quote_account, setup_statements,
 };
 use writ_model::config::LoginKind;
 
@@ -34,14 +34,14 @@ impl RoleManager for MysqlDatabase {
             Some(administrator) => self.login_as_administrator(administrator),
             None => self.login_as(None),
         };
-        let objects = read_grant_objects(self.main_login_target()).await.map_err(setup_error)?;
-        let mut report = self.check_accounts(&creator, &objects).await.map_err(setup_error)?;
+        let main = MainLoginAccess::read(self.main_login_target()).await.map_err(setup_error)?;
+        let mut report = self.check_accounts(&creator, &main).await.map_err(setup_error)?;
 
         match request.action {
             RoleAction::Plan | RoleAction::Check => {}
             RoleAction::Script => {
                 for role in self.limited_accounts() {
-                    let statements = setup_statements(role.kind, &role.name, &objects);
+                    let statements = setup_statements(&role.name, &main.grants_for(role.kind));
                     report.script.extend(statements.iter().map(|it| format!("{it};\n")));
                 }
                 report.script.push_str(SCRIPT_END);
@@ -55,9 +55,10 @@ impl RoleManager for MysqlDatabase {
                 for (role, status) in self.limited_accounts().iter().zip(&report.roles) {
                     // MySQL cannot mark an account. One that accepts the derived password is this database's.
                     let may_exist = status.exists || request.takes_over;
-                    self.set_up_account(&creator, role, &objects, may_exist).await?;
+                    self.set_up_account(&creator, role, &main.grants_for(role.kind), may_exist)
+                        .await?;
                 }
-                report = self.check_accounts(&creator, &objects).await.map_err(setup_error)?;
+                report = self.check_accounts(&creator, &main).await.map_err(setup_error)?;
             }
         }
         Ok(report)
@@ -65,23 +66,22 @@ impl RoleManager for MysqlDatabase {
 }
 
 impl MysqlDatabase {
-    /// Returns the restricted account and the writer account. They have privileges on whole schemas.
+    /// Returns the restricted account and the writer account.
     fn limited_accounts(&self) -> [LimitedRole; 2] {
         let settings = role_settings(self.database());
         LoginKind::LIMITED.map(|kind| LimitedRole::base(&settings, kind))
     }
 
-    /// Logs in with each of the database's accounts, and reports the problems with its privileges on `objects`.
+    /// Logs in with each of the database's accounts, and reports the problems with its privileges.
     async fn check_accounts(
         &self,
         creator: &DatabaseLogin,
-        objects: &[String],
+        main: &MainLoginAccess,
     ) -> Result<RoleReport, MysqlReadError> {
-        let main_grants = read_grants(self.main_login_target()).await?;
         let creator_grants = read_grants(creator.target()).await?;
         let mut report = RoleReport {
             may_create_roles: AccountGrants::new("", &creator_grants).may_create_accounts(),
-            main_login_problems: AccountGrants::new(&self.database().username, &main_grants)
+            main_login_problems: AccountGrants::new(&self.database().username, &main.grants)
                 .main_login_problems(),
             ..RoleReport::default()
         };
@@ -93,7 +93,9 @@ impl MysqlDatabase {
                 Ok(rows) => {
                     let grants = AccountGrants::new(&role.name, &rows);
                     report.problems.extend(grants.excess_privileges(role.kind));
-                    report.problems.extend(grants.missing_privileges(role.kind, objects));
+                    report
+                        .problems
+                        .extend(grants.differences_from(role.kind, &main.grants_for(role.kind)));
                 }
                 Err(error) => report.problems.push(RoleProblem {
                     role: role.name,
@@ -111,7 +113,7 @@ impl MysqlDatabase {
         &self,
         creator: &DatabaseLogin,
         role: &LimitedRole,
-        objects: &[String],
+        grants: &WantedGrants,
         may_exist: bool,
     ) -> Result<(), RoleSetupError> {
         let account = quote_account(&role.name);
@@ -136,7 +138,7 @@ impl MysqlDatabase {
             format!("CREATE USER{if_missing} {account} ACCOUNT LOCK"),
             format!("ALTER USER {account} {unlock}"),
         ];
-        statements.extend(setup_statements(role.kind, &role.name, objects));
+        statements.extend(setup_statements(&role.name, grants));
         run_statements(creator.target(), &statements).await.map_err(|error| match error_number(&error) {
             Some(ACCOUNT_EXISTS_ERROR) if !may_exist => RoleSetupError::Failed(format!(
                 "the account {account} exists, and does not accept Writ's password. Add the database with another \
@@ -166,16 +168,30 @@ fn setup_error(error: MysqlReadError) -> RoleSetupError {
     }
 }
 
-/// Returns each database that a login can use, as the object of a `GRANT`.
-async fn read_grant_objects(target: ConnectTarget<'_>) -> Result<Vec<String>, MysqlReadError> {
-    let mut connection = MysqlConnection::open_internal(target, "").await?;
-    let revokes_setting = connection.query("SHOW GLOBAL VARIABLES LIKE 'partial_revokes'").await?;
-    let has_partial_revokes =
-        revokes_setting.iter().any(|row| row.last().is_some_and(|value| value == "ON"));
-    let schemas = connection.query(SCHEMAS_QUERY).await?;
-    connection.close().await;
+/// What the main login can use. A limited account gets no more.
+struct MainLoginAccess {
+    /// The rows of [`GRANTS_QUERY`].
+    grants: Vec<Vec<String>>,
+    schemas: ServerSchemas,
+}
 
-    Ok(schemas.iter().flatten().map(|schema| grant_object(schema, has_partial_revokes)).collect())
+impl MainLoginAccess {
+    async fn read(target: ConnectTarget<'_>) -> Result<Self, MysqlReadError> {
+        let mut connection = MysqlConnection::open_internal(target, "").await?;
+        let grants = connection.query(GRANTS_QUERY).await?;
+        let revokes_setting =
+            connection.query("SHOW GLOBAL VARIABLES LIKE 'partial_revokes'").await?;
+        let names = connection.query(SCHEMAS_QUERY).await?.into_iter().flatten().collect();
+        connection.close().await;
+
+        let has_partial_revokes =
+            revokes_setting.iter().any(|row| row.last().is_some_and(|value| value == "ON"));
+        Ok(Self { grants, schemas: ServerSchemas { names, has_partial_revokes } })
+    }
+
+    fn grants_for(&self, kind: LoginKind) -> WantedGrants {
+        AccountGrants::new("", &self.grants).grants_for(kind, &self.schemas)
+    }
 }
 
 async fn read_grants(target: ConnectTarget<'_>) -> Result<Vec<Vec<String>>, MysqlReadError> {
