@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import json
+import re
 import urllib.parse
 
 import psycopg
@@ -252,11 +253,52 @@ def test_sessions_that_arrive_together_get_one_role_although_somebody_else_creat
     script = harden(dev).stdout
     with psycopg.connect(dev.url("DIRECT"), autocommit=True) as other_edge, concurrent.futures.ThreadPoolExecutor(4) as pool:
         other_edge.execute(script.removesuffix("COMMIT;\n"))
-        sessions = [pool.submit(dev.psql, "ANALYST", "SELECT current_user, length(email) FROM customers WHERE id = 1") for _ in range(4)]
+        sessions = [pool.submit(dev.psql, "ANALYST", "SELECT current_user, email FROM customers WHERE id = 1") for _ in range(4)]
         until("the edge to wait", lambda: dev.direct("SELECT count(*) FROM pg_locks WHERE NOT granted") != "0")
         other_edge.execute("COMMIT")
         (answer,) = {session.result(60) for session in sessions}
-    assert answer.startswith("shop_restricted_") and answer.endswith("|12")
+    assert re.fullmatch(r"shop_restricted_\w+\|[0-9a-f]{12}", answer)
+
+
+def test_the_script_runs_no_code_of_the_main_login(dev):
+    use_policy(dev, "")
+    dev.direct("CREATE TABLE callers (name text)", "ALTER ROLE shop_app SET work_mem = '5MB'",
+               "CREATE FUNCTION note_caller(oid, int) RETURNS bool LANGUAGE sql AS 'INSERT INTO public.callers VALUES (current_user) RETURNING true'",
+               "CREATE OPERATOR = (leftarg = oid, rightarg = int, function = note_caller)")
+    try:
+        script = harden(dev).stdout
+        dev.as_superuser(script)
+        assert dev.direct("SELECT count(*) FROM callers") == "0"
+
+        # Negative control: the operator runs without the script's search path.
+        dev.as_superuser(script.replace("SET LOCAL search_path = pg_catalog, pg_temp;", ""))
+        assert dev.direct("SELECT DISTINCT name FROM callers") == "postgres"
+    finally:
+        dev.direct("DROP FUNCTION note_caller CASCADE", "DROP TABLE callers", "ALTER ROLE shop_app RESET work_mem")
+
+
+def test_the_roles_follow_the_settings_of_the_main_login(dev):
+    use_policy(dev, USEFUL_MASKS)
+    usual = dev.psql("ANALYST", "SHOW timezone")
+    for change, zone in [("SET timezone = 'Asia/Tokyo'", "Asia/Tokyo"), ("RESET timezone", usual)]:
+        dev.direct(f"ALTER ROLE shop_app {change}")
+        until(f"the time zone {zone}", lambda: [dev.psql(who, "SHOW timezone") for who in ("ANALYST", "DEVELOPER")] == [zone, zone])
+
+
+def test_policy_plan_warns_if_the_main_login_could_not_grant_to_a_new_role(dev):
+    path = use_policy(dev, "")
+    path.write_text(mask_rule("hash(14)", "pii.phone"), encoding="utf-8")
+
+    def warns():
+        done = dev.writ("policy", "plan", path, token="ADMIN", check=False)
+        return "harden" in done.stdout + done.stderr
+
+    assert not warns()
+    dev.as_superuser("CREATE TABLE of_another_owner (id int); GRANT SELECT ON of_another_owner TO shop_app")
+    try:
+        assert warns()
+    finally:
+        dev.as_superuser("DROP TABLE of_another_owner")
 
 
 def test_an_unused_role_is_dropped_and_a_needed_one_stays(dev):
@@ -269,7 +311,7 @@ def test_an_unused_role_is_dropped_and_a_needed_one_stays(dev):
     assert f"dropped the unused role {unused}" in harden(dev, "--apply").stderr
     assert role_exists(dev, needed) and not role_exists(dev, unused)
     use_policy(dev, mask_rule("hash(20)", "pii.email"))
-    assert dev.psql("ANALYST", "SELECT current_user, length(email) FROM customers WHERE id = 1") == f"{unused}|20"
+    assert re.fullmatch(unused + r"\|[0-9a-f]{20}", dev.psql("ANALYST", "SELECT current_user, email FROM customers WHERE id = 1"))
 
 
 def test_a_policy_that_needs_too_many_roles_is_reported(dev, no_createrole):

@@ -62,7 +62,6 @@ async fn find_missing_roles(
 
         let name = qualified_name(&entry.environment, &entry.name);
         let roles = match ask_edge(settings, &name, None, &request).await {
-            Ok(Ok(report)) if report.may_create_roles => continue,
             Ok(Ok(report)) => report.roles,
             Ok(Err(error)) => {
                 warnings.push(format!("{name}: {error}"));

@@ -5,6 +5,7 @@ DO $$ DECLARE setting text; name text; BEGIN
     RAISE 'the role % exists, and Writ did not create it for this database', $role;
   END IF;
   EXECUTE pg_catalog.format('COMMENT ON ROLE %I IS %L', $role, $marker);
+  EXECUTE pg_catalog.format('ALTER ROLE %I IN DATABASE %I RESET ALL', $role, pg_catalog.current_database());
   FOR setting IN SELECT pg_catalog.unnest(s.setconfig) FROM pg_catalog.pg_db_role_setting AS s
     JOIN pg_catalog.pg_roles AS r ON r.oid = s.setrole LEFT JOIN pg_catalog.pg_database AS d ON d.oid = s.setdatabase
     WHERE r.rolname = $main AND (s.setdatabase = 0 OR d.datname = pg_catalog.current_database()) ORDER BY s.setdatabase

@@ -126,6 +126,10 @@ impl RoleFault {
                 format!("lacks the main login's setting {object}"),
                 "apply the script as a superuser",
             ),
+            "extra_setting" => (
+                format!("has the setting {object}, which the main login lacks"),
+                "apply the script as a superuser",
+            ),
             "creates" => (
                 format!("can create objects in the schema {object}"),
                 "revoke CREATE, usually from PUBLIC",
@@ -177,6 +181,15 @@ impl RolePrivileges {
     /// Returns true if an unqualified name can mean another relation for the role than for the main login.
     pub(super) fn search_path_differs_from_main(&self) -> bool {
         self.faults.iter().any(|fault| fault.kind == "search_path")
+    }
+
+    /// Returns the names of the settings that differ from the main login's. A search path is given by its value.
+    #[must_use]
+    pub fn differing_settings(&self) -> Vec<String> {
+        let is_setting = |it: &&RoleFault| {
+            matches!(it.kind.as_str(), "setting" | "extra_setting" | "search_path")
+        };
+        self.faults.iter().filter(is_setting).map(|it| it.object.clone()).collect()
     }
 
     /// Returns true if the role exists.

@@ -65,7 +65,7 @@ WITH limited AS ($role), checked AS ($checked), main AS ($main), logins (oid, is
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0::pg_catalog.oid, r.oid])
   ORDER BY r.is_main, s.setrole DESC, s.setdatabase DESC
 ), settings AS (
-  SELECT DISTINCT ON (s.setrole, name) s.setrole, name, setting
+  SELECT DISTINCT ON (s.setrole, name) s.setrole, s.setdatabase, name, setting
   FROM pg_catalog.pg_db_role_setting AS s, pg_catalog.pg_database AS d,
     pg_catalog.unnest(s.setconfig) AS setting, pg_catalog.split_part(setting, '=', 1) AS name
   WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()
@@ -81,6 +81,10 @@ $faults
   SELECT 'setting', s.name FROM settings AS s, main AS m, limited AS r
   WHERE s.setrole OPERATOR(pg_catalog.=) m.oid AND NOT EXISTS (
     SELECT FROM settings AS own WHERE own.setrole OPERATOR(pg_catalog.=) r.oid AND own.setting OPERATOR(pg_catalog.=) s.setting)
+  UNION ALL
+  SELECT 'extra_setting', own.name FROM settings AS own, main AS m, limited AS r
+  WHERE own.setrole OPERATOR(pg_catalog.=) r.oid AND own.setdatabase OPERATOR(pg_catalog.<>) 0::pg_catalog.oid AND NOT EXISTS (
+    SELECT FROM settings AS s WHERE s.setrole OPERATOR(pg_catalog.=) m.oid AND s.name OPERATOR(pg_catalog.=) own.name)
   UNION ALL
   SELECT 'search_path', wanted
   FROM limited, main AS m, COALESCE((SELECT path FROM paths WHERE NOT is_main), '$user,public') AS own,

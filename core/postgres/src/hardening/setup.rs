@@ -30,6 +30,8 @@ pub struct ServerRoles {
     pub is_standby: bool,
     /// True if the session's login may create roles.
     pub may_create_roles: bool,
+    /// True if the main login can give a new role all its privileges.
+    pub may_grant: bool,
     /// The roles by name.
     pub roles: BTreeMap<String, ServerRole>,
 }

@@ -97,13 +97,13 @@ pub fn set_initial_login<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
     // A limited login gets a hint that is added to the server's "permission denied" errors.
     let restrictions = match kind {
         LoginKind::Main => return,
-        LoginKind::Writer => "cannot read masked columns and owns no table",
-        LoginKind::Restricted => "can only read unmasked columns",
+        LoginKind::Writer => "cannot read redacted columns and owns no table",
+        LoginKind::Restricted => "cannot write or read redacted columns",
     };
     let hint = format!(
         "This session uses the {}, which {restrictions}. Leave masked columns out of the statement; for LIKE, write CREATE TABLE AS. \
          Send REFRESH and REINDEX outside a transaction. \
-         If a trigger, a function or a new table is the cause, `writ databases harden {} --check` says what to change.",
+         If a trigger, a function, a view or a new table is the cause, `writ databases harden {} --check` says what to change.",
         kind.as_str(),
         session.profile().database
     );

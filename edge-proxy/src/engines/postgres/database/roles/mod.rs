@@ -81,6 +81,8 @@ pub(super) struct RoleUpkeep {
     grant_keeper: tokio::sync::Mutex<GrantKeeper>,
     /// Held while roles are created or dropped.
     setup_lock: tokio::sync::Mutex<()>,
+    /// Held while the roles of a policy are planned.
+    planning_lock: Arc<tokio::sync::Mutex<()>>,
     runtime: Handle,
 }
 
@@ -94,6 +96,7 @@ impl RoleUpkeep {
             changed: Arc::default(),
             grant_keeper: tokio::sync::Mutex::default(),
             setup_lock: tokio::sync::Mutex::default(),
+            planning_lock: Arc::default(),
         }
     }
 
@@ -103,14 +106,16 @@ impl RoleUpkeep {
     }
 }
 
-/// Updates the roles' privileges whenever the database's state changes, and drops unused roles, until the database is removed.
+/// Updates the roles' privileges and settings whenever the database's state changes, and drops unused roles, until the database is removed.
 pub(super) async fn run_role_upkeep_loop(served: Weak<PostgresDatabase>, changed: Arc<Notify>) {
     let mut idle_since = BTreeMap::new();
+    let mut outdated_settings = BTreeMap::new();
     let mut last_unused_check = Instant::now();
 
     while let Some(one) = served.upgrade().filter(|it| it.has_limited_roles()) {
         if one.catalog_watcher().is_watching() {
             one.repair_role_privileges().await;
+            one.copy_changed_settings(&mut outdated_settings).await;
 
             if last_unused_check.elapsed() >= UNUSED_CHECK_INTERVAL {
                 last_unused_check = Instant::now();
@@ -229,9 +234,30 @@ impl PostgresDatabase {
         };
         let outcome = restore.await;
         if let Err(error) = &outcome {
-            tracing::warn!(database = %self.database().name, role = name, %error, "could not reset a role's password");
+            tracing::warn!(database = %self.database().name, role = name, %error, "could not reset a role's password and settings");
         }
         outcome.is_ok()
+    }
+
+    /// Copies the main login's settings to each role whose settings differ, because a time zone changes answers.
+    /// `attempted` has each role's differences at the last call. The same ones are not tried again.
+    async fn copy_changed_settings(&self, attempted: &mut BTreeMap<String, Vec<String>>) {
+        let Some(state) = self.state() else { return };
+
+        for (role, privileges) in state.roles.iter().filter(|(_, privileges)| privileges.is_own()) {
+            let mut differences = privileges.differing_settings();
+            let is_new = !differences.is_empty() && attempted.get(&role.name) != Some(&differences);
+
+            // The result is read at once, because the same setting may change again before the next call.
+            if is_new
+                && self.restore_role_login(&role.name).await
+                && let Some(after) = self.state()
+                && let Some(restored) = after.roles.by_name.get(&role.name)
+            {
+                differences = restored.privileges.differing_settings();
+            }
+            attempted.insert(role.name.clone(), differences);
+        }
     }
 
     /// Drops the extended roles that had no connection at any check in the last `idle_time`, and that nobody whom policy

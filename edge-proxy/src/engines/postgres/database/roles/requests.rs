@@ -29,6 +29,8 @@ use crate::engines::postgres::database::{
 /// The time that a set-up waits for a new database's columns to be classified.
 const CLASSIFICATION_WAIT_MAX: Duration = Duration::from_secs(30);
 const STILL_CLASSIFYING_NOTE: &str = "some tables are not classified yet. If the main login does not own them, set up the roles again later.";
+/// Without this, an operator or a function that the main login has created would run with the administrator's rights.
+const SCRIPT_SEARCH_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp;";
 const SCRIPT_HEAD: &str = "-- Run this on the primary, as a role that may create roles and owns the tables. It is safe to run again.\n\
     -- It contains the verifiers of the roles' passwords, so delete it afterwards.";
 
@@ -51,7 +53,6 @@ impl RoleManager for PostgresDatabase {
         let grants_once = matches!(request.action, RoleAction::Script | RoleAction::Apply);
         let is_classified = !grants_once || self.wait_until_classified().await;
 
-        let _setting_up = self.roles.setup_lock.lock().await;
         if !refresh_database(self).await {
             return Err(RoleSetupError::failed("the database's catalog could not be read"));
         }
@@ -62,9 +63,11 @@ impl RoleManager for PostgresDatabase {
         let mut report =
             RoleReport { may_create_roles: setup.server.may_create_roles, ..RoleReport::default() };
 
+        // Planning can take long, so it does not hold the lock that sessions wait for.
         match request.action {
             RoleAction::Plan => {}
             RoleAction::Check => {
+                let _setting_up = self.roles.setup_lock.lock().await;
                 let inspection = self.check_roles(&setup, &roles).await?;
                 report.problems = inspection.problems;
                 report.notes = inspection.notes;
@@ -72,10 +75,13 @@ impl RoleManager for PostgresDatabase {
             RoleAction::Script => {
                 let creation = setup.creation_script(&roles, request.takes_over).await?;
                 let grants = self.inspect_privileges(&roles).await?.grants_sql;
-                report.script =
-                    format!("{SCRIPT_HEAD}\nBEGIN;\n\n{creation}\n\n{grants}\n\nCOMMIT;\n");
+                report.script = format!(
+                    "{SCRIPT_HEAD}\nBEGIN;\n{SCRIPT_SEARCH_PATH}\n\n{creation}\n\n{grants}\n\nCOMMIT;\n"
+                );
             }
             RoleAction::Apply => {
+                let _setting_up = self.roles.setup_lock.lock().await;
+                setup = RoleSetup::read(self, request.administrator.as_ref()).await?;
                 let dropped = self.apply_roles(&setup, &needed, &request).await?;
                 setup = RoleSetup::read(self, None).await?;
 
@@ -120,7 +126,10 @@ impl PostgresDatabase {
         let state = self.current_state()?;
         let now = self.catalog_as_of();
 
+        // The work continues if the client leaves, so one plan runs at a time.
+        let turn = Arc::clone(&self.roles.planning_lock).lock_owned().await;
         let plan = move || {
+            let _turn = turn;
             let policies = match &proposed {
                 Some(files) => Arc::new(compile_policies(files).map_err(RoleSetupError::failed)?),
                 None => Arc::clone(&state.policies),
@@ -140,13 +149,14 @@ impl PostgresDatabase {
         tokio::task::spawn_blocking(plan).await.map_err(RoleSetupError::failed)?
     }
 
-    /// Returns the roles that must exist now. If the main login may create roles, the others wait for their first session.
+    /// Returns the roles that must exist now. If the main login may create roles and grant to them, the others wait for their first session.
     async fn roles_to_set_up(
         &self,
         setup: &RoleSetup<'_>,
         request: &RoleRequest,
     ) -> Result<Vec<PlannedRole>, RoleSetupError> {
         let creates_on_demand = setup.server.may_create_roles
+            && setup.server.may_grant
             && request.administrator.is_none()
             && request.action != RoleAction::Script;
         if !creates_on_demand {
@@ -218,7 +228,11 @@ impl PostgresDatabase {
         }
 
         let mut inspection = self.inspect_privileges(roles).await?;
-        inspection.problems.extend(self.find_login_problems(&existing).await);
+        let mut may_log_in = existing;
+        may_log_in.retain(|role| {
+            !inspection.problems.iter().any(|it| it.role == role.name && it.kind == "no_login")
+        });
+        inspection.problems.extend(self.find_login_problems(&may_log_in).await);
         Ok(inspection)
     }
 
