@@ -1,6 +1,8 @@
 //! The refusals of statements for which masks would leak data (E3) or give a wrong answer (E10).
 
-use writ_model::{ColumnRef, Decision, Denial, Epoch};
+use writ_model::mask::MaskMisuse;
+use writ_model::{ColumnRef, Decision, Denial};
+use writ_policy::PolicySubject;
 use writ_policy::session::builtin_denial;
 
 /// The rule that the refusal of a computation names.
@@ -15,14 +17,42 @@ pub fn unmaskable_denial() -> Denial {
     }
 }
 
-/// Returns the refusal of a statement that computes on the constant mask of `column`.
+/// Returns the refusal of a statement that computes on the mask of `column`.
 #[must_use]
-pub fn computation_refusal(column: &ColumnRef, epoch: Epoch) -> Decision {
-    let denial = Denial {
-        reason: format!(
-            "column {column} is masked for you, so filtering, joining, grouping or aggregating on it would give a wrong answer"
+pub fn computation_refusal(
+    subject: &PolicySubject<'_>,
+    column: &ColumnRef,
+    misuse: MaskMisuse,
+) -> Decision {
+    const WRONG_ANSWER: &str =
+        "so filtering, joining, grouping or aggregating on it would give a wrong answer";
+    let (problem, next_step) = match misuse {
+        MaskMisuse::Constant => (
+            format!("is masked for you, {WRONG_ANSWER}"),
+            "only select the column, or request unmasked access, for example: writ access request --group pii-readers --for 1h --reason TEXT".to_owned(),
         ),
-        next_step: "only select the column, or request unmasked access, for example: writ access request --group pii-readers --for 1h --reason TEXT".to_owned(),
+        MaskMisuse::Unclassified => (
+            format!("is masked until it is classified, {WRONG_ANSWER}"),
+            format!(
+                "a member of dba or admins can classify it, for example: \
+                 writ databases classify {} {column} --harmless",
+                subject.database.name
+            ),
+        ),
+        MaskMisuse::HashComputation => (
+            "is hashed for you, so this computation on it would give a wrong answer".to_owned(),
+            "a hash can be selected, compared for equality, joined, grouped and counted, also through lower() or a cast to text".to_owned(),
+        ),
+        MaskMisuse::HashLengths => (
+            "is hashed for you, and is compared with hashes of another length or type, which are never equal".to_owned(),
+            "ask an administrator to mask both columns with a hash(N) that fits the shorter one".to_owned(),
+        ),
+        MaskMisuse::HashAndValue => (
+            "is hashed for you, so it never equals a real value".to_owned(),
+            "compare it with a hash from another result, or ask an administrator for the Match permission".to_owned(),
+        ),
     };
-    builtin_denial(MASKED_COMPUTATION_RULE, denial, epoch)
+
+    let denial = Denial { reason: format!("column {column} {problem}"), next_step };
+    builtin_denial(MASKED_COMPUTATION_RULE, denial, subject.epoch)
 }

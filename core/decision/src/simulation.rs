@@ -231,6 +231,12 @@ impl<'a> SimulatedSession<'a> {
         })
     }
 
+    /// Returns true if the session gets NULL for a redacted number, date or Boolean.
+    #[must_use]
+    pub fn prefers_null_masks(&self) -> bool {
+        self.context.channel.prefers_null_masks(self.limits.read_only)
+    }
+
     /// Returns the session's masks on these columns.
     pub fn masks_for_columns(&self, columns: &[ColumnSensitivity]) -> Result<ColumnMasks, Denial> {
         self.policies.masks(&self.subject, &self.request_context_for_masks(), columns)

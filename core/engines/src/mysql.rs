@@ -140,7 +140,11 @@ struct MysqlSnapshot {
 
 impl EngineCatalog for MysqlSnapshot {
     fn masks(&self, session: &SimulatedSession<'_>) -> Result<ColumnMasks, Denial> {
-        session.masks_for_columns(self.tables.sensitive.list())
+        let mut masks = session.masks_for_columns(self.tables.sensitive.list())?;
+        if session.prefers_null_masks() {
+            writ_mysql::replace_plausible_constants(&mut masks, &self.tables.catalog);
+        }
+        Ok(masks)
     }
 
     fn decide(

@@ -132,13 +132,18 @@ struct PostgresSnapshot {
 impl EngineCatalog for PostgresSnapshot {
     fn masks(&self, session: &SimulatedSession<'_>) -> Result<ColumnMasks, Denial> {
         let policy = session.policy_context();
-        masks_for_principal(
+        let mut masks = masks_for_principal(
             policy.policies,
             &policy.subject,
             &session.request_context_for_masks(),
             self.sensitive.list(),
             &self.catalog,
-        )
+        )?;
+
+        if session.prefers_null_masks() {
+            masks.prefer_null();
+        }
+        Ok(masks)
     }
 
     fn decide(

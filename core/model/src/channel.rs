@@ -27,6 +27,13 @@ pub enum SessionChannel {
 }
 
 impl SessionChannel {
+    /// Returns true if a session of this channel gets NULL for a redacted number, date or Boolean. `is_read_only_by_policy`
+    /// says whether a rule makes its principal read-only.
+    #[must_use]
+    pub fn prefers_null_masks(self, is_read_only_by_policy: bool) -> bool {
+        is_read_only_by_policy || self == Self::Query
+    }
+
     /// Returns the value of `context.channel` in policy.
     #[must_use]
     pub fn as_str(self) -> &'static str {

@@ -20,9 +20,12 @@ pub const SERVER_ACTIVITY_TAG: &str = "system.work";
 /// The tag of the part of server activity that does not measure the server's log of changes.
 pub const SERVER_STATISTICS_TAG: &str = "system.statistics";
 
+/// The last parts of the tags of e-mail addresses.
+const EMAIL_TAG_NAMES: [&str; 2] = ["email", "e_mail"];
+
 /// The redacted strings, by the last part of a tag. Every other tag gets `***`.
 pub const REDACTIONS_BY_TAG: [(&[&str], &str); 5] = [
-    (&["email", "e_mail"], "***@***.***"),
+    (&EMAIL_TAG_NAMES, "***@***.***"),
     (&["ssn", "national_id", "tax_id"], "***-**-****"),
     (&["phone", "phone_number"], "***-***-****"),
     (&["card", "credit_card", "card_number", "pan"], "****-****-****-****"),
@@ -34,6 +37,35 @@ pub const REDACTIONS_BY_TAG: [(&[&str], &str); 5] = [
 pub fn redaction_for_tag(tag: &str) -> &'static str {
     let leaf = tag.rsplit('.').next().unwrap_or(tag);
     REDACTIONS_BY_TAG.iter().find(|(tags, _)| tags.contains(&leaf)).map_or("***", |(_, look)| look)
+}
+
+/// Returns true for a tag of e-mail addresses, such as `pii.email`.
+#[must_use]
+pub fn is_email_tag(tag: &str) -> bool {
+    tag.rsplit('.').next().is_some_and(|name| EMAIL_TAG_NAMES.contains(&name))
+}
+
+/// The reason that a computation on a masked column would give a wrong answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MaskMisuse {
+    /// The mask is the same for every value.
+    Constant,
+    /// The same, and the column is masked only because it is not classified.
+    Unclassified,
+    /// The operation on a hash is not an equality test, a grouping or a count.
+    HashComputation,
+    /// Hashes of different lengths or types are compared.
+    HashLengths,
+    /// A hash is compared with a string that is no hash.
+    HashAndValue,
+}
+
+impl MaskMisuse {
+    /// Returns the misuse of a constant mask.
+    #[must_use]
+    pub fn of_constant(mask: &ColumnMask) -> Self {
+        if mask.tag.as_str() == UNCLASSIFIED { Self::Unclassified } else { Self::Constant }
+    }
 }
 
 /// One masked column.
@@ -59,6 +91,8 @@ pub struct ColumnMasks {
     shows_activity: bool,
     /// True if the session connects as a limited role.
     is_restricted: bool,
+    /// True if a redacted number, date or Boolean is NULL.
+    prefers_null: bool,
 }
 
 impl ColumnMasks {
@@ -145,6 +179,18 @@ impl ColumnMasks {
     /// Notes that the session connects as a limited role, which has no privilege on a view that reads a masked column.
     pub fn mark_for_limited_role(&mut self) {
         self.is_restricted = true;
+    }
+
+    /// Makes a redacted number, date or Boolean NULL, because a program would compute with 0 or 1900-01-01 (E10). This is for
+    /// sessions that only read. Others keep the constants, which they can write back and restore from a dump.
+    pub fn prefer_null(&mut self) {
+        self.prefers_null = true;
+    }
+
+    /// Returns true if [`Self::prefer_null`] was called.
+    #[must_use]
+    pub fn prefers_null(&self) -> bool {
+        self.prefers_null
     }
 
     /// Makes every mask a constant, and lets no column be matched, so that no statement reads a masked column.

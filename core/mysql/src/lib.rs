@@ -29,6 +29,7 @@ pub use crate::column_flows::ColumnFlows;
 use crate::masking::Edit;
 pub use crate::masking::{
     SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, SERVER_STATISTICS_COLUMN, masks_user_data,
+    replace_plausible_constants,
 };
 pub use crate::row_count::replace_row_count;
 pub use crate::statements::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};

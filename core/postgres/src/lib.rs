@@ -699,11 +699,19 @@ impl Analysis {
         let mut tree = parse::parse(text)?;
         // The caller must know where the query filters, joins or groups on masks. Look for that
         // before the tree is changed.
-        let mask_computations = if needs.reads_masks {
-            lineage::find_computations_on_masks(&tree, catalog, names, masks)
-        } else {
-            Vec::new()
-        };
+        let find_computations =
+            |tree: &pb::ParseResult, matched_filters: &BTreeSet<i32>| match needs.reads_masks {
+                true => lineage::find_computations_on_masks(
+                    tree,
+                    &self.facts,
+                    catalog,
+                    names,
+                    masks,
+                    matched_filters,
+                ),
+                false => Vec::new(),
+            };
+        let mut mask_computations = find_computations(&tree, &BTreeSet::new());
 
         // An analyzer that has masks rewrites the tree in place. It replaces each masked relation
         // with a subquery, which can omit the columns that the query does not use.
@@ -733,6 +741,11 @@ impl Analysis {
         // If the pass was only a precaution and changed nothing, the original SQL can run.
         if !needs.must_rewrite() && !rewriter.is_changed {
             return Ok(Some(RewriteOutcome::default()));
+        }
+
+        // Only the rewrite shows which filters compare real values.
+        if !rewriter.matched_filters.is_empty() {
+            mask_computations = find_computations(&parse::parse(text)?, &rewriter.matched_filters);
         }
         let outcome = self.print_rewrite(text, tree, rewriter, masks, needs)?;
         Ok(Some(RewriteOutcome { mask_computations, ..outcome }))

@@ -55,9 +55,18 @@ pub fn readable_columns(
     let masked = relation_masks(catalog, masks, relation);
     let mut readable = Vec::new();
     for column in &relation.columns {
+        let can_be_matched =
+            !is_view && masking::equality_filters::is_comparable_type(&column.type_name);
         let is_needed = masked.get(&column.name).is_none_or(|mask| {
             !mask_sql::mask_expressions::is_constant(mask)
-                || mask_sql::mask::may_match_column(catalog, masks, relation, &column.name, false)
+                || (can_be_matched
+                    && mask_sql::mask::may_match_column(
+                        catalog,
+                        masks,
+                        relation,
+                        &column.name,
+                        false,
+                    ))
         });
         if is_needed {
             readable.push(column.name.clone());

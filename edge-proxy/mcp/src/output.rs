@@ -18,6 +18,8 @@ pub const QUERY_ROWS_MAX: usize = ROWS_MAX + 1;
 /// The maximum number of notices in a result, and the length of each in characters.
 const NOTICES_MAX: usize = 3;
 const NOTICE_CHARS_MAX: usize = 300;
+/// The part of a result that the names of masked columns may take, in characters.
+const MASKED_COLUMNS_CHARS_MAX: usize = 2_000;
 
 /// The marking of every result that can contain values from a database.
 const UNTRUSTED_DATA_WARNING: &str =
@@ -71,6 +73,7 @@ pub struct ResultRows {
     columns: Vec<String>,
     rows: Vec<Vec<Value>>,
     notices: Vec<String>,
+    masked_columns: Vec<String>,
     size: usize,
     /// True if rows or values are missing.
     pub truncated: bool,
@@ -85,6 +88,14 @@ impl ResultRows {
         }
         self.size += serialized_size_in_result(&names);
         self.columns = names;
+    }
+
+    /// Names the table columns that the statement read as masks. A name that does not fit is left out.
+    pub fn set_masked_columns(&mut self, mut names: Vec<String>) {
+        while serialized_size_in_result(&names) > MASKED_COLUMNS_CHARS_MAX {
+            names.pop();
+        }
+        self.masked_columns = names;
     }
 
     /// Adds a notice, if there is room.
@@ -133,9 +144,17 @@ impl ResultRows {
 
     /// Returns the rows as the result of a tool.
     pub fn to_output(&self) -> ToolOutput {
-        let Self { columns, rows, notices, truncated, .. } = self;
+        let Self { columns, rows, notices, masked_columns, truncated, .. } = self;
         let output = json!({ "columns": columns, "rows": rows, "row_count": rows.len(), "truncated": truncated });
         let notices = if notices.is_empty() { json!({}) } else { json!({ "notices": notices }) };
-        ToolOutput::with_untrusted_data_warning().with_fields(output).with_fields(notices)
+        let masks = if masked_columns.is_empty() {
+            json!({})
+        } else {
+            json!({ "masked_columns": masked_columns })
+        };
+        ToolOutput::with_untrusted_data_warning()
+            .with_fields(masks)
+            .with_fields(output)
+            .with_fields(notices)
     }
 }

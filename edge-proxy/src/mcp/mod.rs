@@ -283,8 +283,9 @@ impl Gateway for EdgeGateway {
 
         // Only the query tool has limits on the number of rows and on time.
         let is_query = channel == SessionChannel::Query;
+        let (masked_columns_sender, masked_columns) = watch::channel(Vec::new());
         let login = LocalLogin {
-            masked_columns: None,
+            masked_columns: Some(masked_columns_sender),
             user: caller.agent.name().to_owned(),
             token: caller.token.clone(),
             application: MCP_APPLICATION_NAME,
@@ -298,7 +299,7 @@ impl Gateway for EdgeGateway {
         // If the database does not enforce the time limit, the session cancels late statements.
         let needs_own_timer = is_query && !client.enforces_time_limit();
         let time_limit = if needs_own_timer { Some(CALL_TIME_MAX) } else { None };
-        Ok(Box::new(ToolSession { client, time_limit }))
+        Ok(Box::new(ToolSession { client, time_limit, masked_columns }))
     }
 
     async fn approval_requests(

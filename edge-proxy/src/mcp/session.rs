@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use tokio::sync::watch;
 use writ_edge_mcp::gateway::{CancelHandle, Completed, Failed, GatewaySession, HoldCallback};
 use writ_edge_mcp::{Refusal, ResultRows};
 
@@ -19,6 +20,8 @@ pub(super) struct ToolSession {
     pub(super) client: Box<dyn LocalClient>,
     /// The time after which a statement is cancelled, if the database does not do that itself.
     pub(super) time_limit: Option<Duration>,
+    /// The masked columns that the latest statement read.
+    pub(super) masked_columns: watch::Receiver<Vec<String>>,
 }
 
 pub(super) fn to_mcp_refusal(error: StatementError) -> Refusal {
@@ -57,6 +60,7 @@ impl GatewaySession for ToolSession {
             never = cancel_when_late => never,
         };
 
+        sink.rows.set_masked_columns(self.masked_columns.borrow().clone());
         match result {
             Ok(command) => Ok(Completed { command, rows: sink.rows }),
             Err(error) => match error.kind {

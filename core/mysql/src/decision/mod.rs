@@ -19,6 +19,7 @@ use writ_decision::sensitivity::{
 };
 use writ_model::engine::DatabaseEngine;
 use writ_model::lineage::generated_columns;
+use writ_model::mask::MaskMisuse;
 use writ_model::mask::{SERVER_ACTIVITY_TAG, SERVER_STATISTICS_TAG};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
@@ -140,7 +141,10 @@ impl MysqlRequest<'_> {
             // permit (E3).
             Arc::make_mut(&mut decision).verdict = Verdict::Deny(unmaskable_denial());
         } else if let Some(column) = forbidden_computation {
-            decision = Arc::new(computation_refusal(column, self.policy.subject.epoch));
+            let of_table = self.masks.masks_of_relation(&column.schema, &column.relation);
+            let mask = of_table.and_then(|masks| masks.get(&column.column));
+            let misuse = mask.map_or(MaskMisuse::Constant, MaskMisuse::of_constant);
+            decision = Arc::new(computation_refusal(&self.policy.subject, column, misuse));
         }
 
         // A deployment's statement can still be held for approval. `data_check` is then an optional

@@ -5,11 +5,11 @@
 //! MySQL cannot hide a key from its clients, so keyed masks are not available. Like every other kind that is not
 //! `null` or `partial`, they redact.
 
-use writ_model::MaskKind;
 use writ_model::mask::{ColumnMask, VisiblePart, redaction_for_tag};
+use writ_model::{ColumnMasks, MaskKind};
 
 use super::TableMasks;
-use crate::catalog::{MysqlTable, TableColumn, TypeFamily};
+use crate::catalog::{MysqlCatalog, MysqlTable, TableColumn, TypeFamily};
 use crate::syntax::lexer::ServerVersion;
 use crate::syntax::tokens::quote_name;
 
@@ -85,6 +85,25 @@ fn visible_part(column: &TableColumn, mask: &ColumnMask) -> Option<VisiblePart> 
     match mask.kind {
         MaskKind::Partial(part) if column.family == TypeFamily::Text => Some(part),
         _ => None,
+    }
+}
+
+/// Makes NULL the mask of each number, date and time, whose redacted constant looks like data. See [`ColumnMasks::prefer_null`].
+pub fn replace_plausible_constants(masks: &mut ColumnMasks, catalog: &MysqlCatalog) {
+    use TypeFamily as T;
+
+    let before = masks.clone();
+    for (schema, table, name, mask) in before.iter() {
+        let columns =
+            catalog.table(schema, table).map(|it| it.columns.as_slice()).unwrap_or_default();
+        let is_plausible =
+            columns.iter().find(|it| it.name == name).is_some_and(|it| match it.family {
+                T::Number | T::Date | T::DateTime | T::Timestamp | T::Time | T::Year => true,
+                T::Text | T::Json | T::Binary | T::Uuid | T::Other => false,
+            });
+        if is_plausible {
+            masks.insert(schema, table, name, ColumnMask { kind: MaskKind::Null, ..mask.clone() });
+        }
     }
 }
 

@@ -128,6 +128,8 @@ pub(crate) struct MaskRewriter<'a> {
     pub(crate) splices: Vec<Splice>,
     /// The system columns that the current query needs from its relations.
     pub(crate) system_columns: Vec<&'static str>,
+    /// The positions in the SQL of the equality filters that compare real values.
+    pub(crate) matched_filters: BTreeSet<i32>,
 }
 
 /// The properties of the clause that is being analyzed.

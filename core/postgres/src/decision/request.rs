@@ -312,8 +312,10 @@ impl DecisionRequest<'_> {
         // Filtering, joining, grouping or aggregating on masks gives a different answer than the
         // real values would, so it needs its own permission.
         let computations = rewrite_result.mask_computations;
-        if let Some(column) = mask_computations::first_forbidden_column(&computations, masks) {
-            return mask_computations::computation_denial(self, facts, column);
+        if let Some((column, misuse)) =
+            mask_computations::first_forbidden_column(&computations, masks)
+        {
+            return mask_computations::computation_denial(self, facts, column, misuse);
         }
 
         // A write-back is an assigned value that may be a mask which the client read earlier.

@@ -7,7 +7,7 @@ use writ_model::lineage::{SourceColumn, ValueLineage};
 
 use super::{
     COLUMNS_MAX, FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope,
-    TracedColumn, is_column, masked,
+    TracedColumn, hashes, is_column, masked,
 };
 use crate::names::scope::SYSTEM_COLUMNS;
 use crate::syntax_tree::parse;
@@ -152,6 +152,19 @@ impl<'a> LineagePass<'a> {
         lineage: &mut LineageAccumulator,
     ) {
         let Some(expression) = &node.node else { return };
+        let is_traced =
+            self.checks_hashes && hashes::trace_operation(self, expression, scope, lineage);
+        if !is_traced {
+            self.trace_by_kind(expression, scope, lineage);
+        }
+    }
+
+    fn trace_by_kind(
+        &mut self,
+        expression: &'a NodeEnum,
+        scope: &LineageScope<'a, '_>,
+        lineage: &mut LineageAccumulator,
+    ) {
         match expression {
             // These read no column.
             NodeEnum::AConst(_)
@@ -277,6 +290,16 @@ impl<'a> LineagePass<'a> {
         sum: &mut LineageAccumulator,
     ) {
         self.trace_optional_expr(link.testexpr.as_deref(), scope, sum);
+        self.trace_subquery_results(link, scope, sum);
+    }
+
+    /// Like [`Self::trace_subquery`], but without the expression that is tested.
+    pub(super) fn trace_subquery_results(
+        &mut self,
+        link: &'a pb::SubLink,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
         let subselect = link.subselect.as_deref().and_then(|subselect| subselect.node.as_ref());
         let Some(NodeEnum::SelectStmt(query)) = subselect else {
             sum.unknown = true;

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::lineage::{Derivation, IndirectUse, SourceColumn, ValueLineage};
-use writ_model::mask::ColumnMask;
-use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, Relation};
+use writ_model::mask::{ColumnMask, MaskMisuse};
+use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, MaskKind, Relation, StatementFacts};
 
 use super::expression::push_from_item_columns;
 use super::helpers::is_column;
@@ -42,8 +42,8 @@ pub struct MaskComputation {
     pub column: ColumnRef,
     /// Its mask.
     pub mask: ColumnMask,
-    /// True if the mask is the same for every value, so that the result says nothing about the data.
-    pub is_constant: bool,
+    /// The reason that the result is wrong, or `None` if it is the result for the masks, such as a count by year.
+    pub misuse: Option<MaskMisuse>,
 }
 
 /// Returns the masked columns of user tables that the statements compute with, also through views.
@@ -52,13 +52,59 @@ pub struct MaskComputation {
 /// `avg(salary)` is then wrong, but looks like a real answer.
 pub(crate) fn find_computations_on_masks(
     tree: &pb::ParseResult,
+    facts: &StatementFacts,
     catalog: &Catalog,
     names: &NameContext,
     masks: &ColumnMasks,
+    matched_filters: &BTreeSet<i32>,
 ) -> Vec<MaskComputation> {
     let mut pass = LineagePass::new(catalog, names, ViewExpansion::Views);
     pass.masks = Some(masks);
+    pass.matched_filters = Some(matched_filters);
+    let mut computed_columns = trace_computed_columns(&mut pass, tree);
 
+    // Some computations on a hash are exact. A second pass finds the others.
+    let mut hash_pass = LineagePass::new(catalog, names, ViewExpansion::Views);
+    hash_pass.masks = Some(masks);
+    hash_pass.matched_filters = Some(matched_filters);
+    hash_pass.checks_hashes = true;
+    let misused_hashes = if reads_hash(facts, masks) {
+        trace_computed_columns(&mut hash_pass, tree)
+    } else {
+        BTreeSet::new()
+    };
+    computed_columns.extend(&misused_hashes);
+
+    // The sets also hold unmasked columns that were used beside masked ones. Those are skipped.
+    let mut computations = Vec::new();
+    for source in computed_columns {
+        let Some((column, _, mask)) = find_masked_column(&pass, source) else { continue };
+        let is_misused_hash =
+            misused_hashes.contains(&source) && find_masked_column(&hash_pass, source).is_some();
+        let misuse = if is_misused_hash {
+            Some(
+                hash_pass.hash_misuses.get(&source).copied().unwrap_or(MaskMisuse::HashComputation),
+            )
+        } else {
+            mask_expressions::is_constant(&mask).then(|| MaskMisuse::of_constant(&mask))
+        };
+        computations.push(MaskComputation { column, mask, misuse });
+    }
+    computations
+}
+
+/// Returns true if a relation that the statement reads has a hashed column.
+fn reads_hash(facts: &StatementFacts, masks: &ColumnMasks) -> bool {
+    let relations = facts.reads.iter().chain(&facts.writes);
+    let of_relations = relations.filter_map(|it| masks.masks_of_relation(&it.schema, &it.name));
+    of_relations.flat_map(|it| it.values()).any(|mask| matches!(mask.kind, MaskKind::Hash { .. }))
+}
+
+/// Runs a pass that has masks, and returns the columns that the statements compute with.
+fn trace_computed_columns<'a>(
+    pass: &mut LineagePass<'a>,
+    tree: &'a pb::ParseResult,
+) -> BTreeSet<SourceColumn> {
     // With `masks` set, the pass gives the derivation `Aggregate` to each returned or stored value
     // that is computed from a mask, even if no aggregate function is involved.
     let mut computed_columns: BTreeSet<SourceColumn> = BTreeSet::new();
@@ -79,18 +125,11 @@ pub(crate) fn find_computations_on_masks(
             computed_columns.insert(*source);
         }
     }
-
-    // The set also holds unmasked columns that were used beside masked ones. Those are skipped.
-    let mut computations = Vec::new();
-    for source in computed_columns {
-        let Some((column, _, mask)) = find_masked_column(&pass, source) else { continue };
-        let is_constant = mask_expressions::is_constant(&mask);
-        computations.push(MaskComputation { column, mask, is_constant });
-    }
-    computations
+    computed_columns
 }
 
-fn find_masked_column<'a>(
+/// Returns a source with its mask. The pass that checks hashes takes every other mask for none.
+pub(super) fn find_masked_column<'a>(
     pass: &LineagePass<'a>,
     source: SourceColumn,
 ) -> Option<(ColumnRef, &'a Column, ColumnMask)> {
@@ -98,6 +137,10 @@ fn find_masked_column<'a>(
     let column = relation.columns.iter().find(|it| it.number == source.column)?;
     let mask = mask::effective_column_masks(pass.catalog, pass.masks?, relation, false)
         .remove(&column.name)?;
+    if pass.checks_hashes && !matches!(mask.kind, MaskKind::Hash { .. }) {
+        return None;
+    }
+
     let name = ColumnRef {
         schema: relation.schema.clone(),
         relation: relation.name.clone(),
@@ -176,28 +219,17 @@ pub(super) fn trace_filter<'a>(
                 trace_filter(pass, term, scope, sum);
             }
         }
-        Some(NodeEnum::AExpr(equality)) if equates_column_with_value(equality) => {
+        Some(NodeEnum::AExpr(equality))
+            if pass.matched_filters.is_some_and(|it| it.contains(&equality.location)) =>
+        {
+            // A filter in a view's definition can have the same position.
             let mut operands = LineageAccumulator::new();
-            pass.trace_optional_expr(equality.lexpr.as_deref(), scope, &mut operands);
-            pass.trace_optional_expr(equality.rexpr.as_deref(), scope, &mut operands);
-
-            // Match does not apply if the equality reads a second column.
-            let has_one_source = operands.sources.len() == 1;
-            // The column is dropped only if it is read untransformed and the user may match it.
-            add_sources_unless_exact(sum, operands, |source| {
-                has_one_source && may_match_source(pass, source)
-            });
+            pass.trace_expr(condition, scope, &mut operands);
+            operands.sources.retain(|source| !may_match_source(pass, *source));
+            sum.add(&operands.into_lineage(false));
         }
         _ => pass.trace_expr(condition, scope, sum),
     }
-}
-
-/// Returns true for `=`, `IN` or `= ANY` with a column reference on exactly one side.
-fn equates_column_with_value(comparison: &pb::AExpr) -> bool {
-    use pb::AExprKind as K;
-    matches!(comparison.kind(), K::AexprOp | K::AexprIn | K::AexprOpAny)
-        && comparison.name.last().and_then(parse::as_string) == Some("=")
-        && is_column(comparison.lexpr.as_deref()) != is_column(comparison.rexpr.as_deref())
 }
 
 /// Returns true if `source` is a masked column whose real values an equality may compare.

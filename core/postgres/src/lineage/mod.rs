@@ -2,12 +2,15 @@
 //!
 //! Gaps are reported explicitly: a value is `Unknown`, or the uses are `partial`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use accumulator::{LineageAccumulator, sort_and_dedup};
 use helpers::{columns_budget_cost, find_cte, is_column, push_from_item, rename_columns};
 pub(crate) use masked::find_computations_on_masks;
 pub use masked::{MaskComputation, unmasked_view_columns};
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::lineage::{Derivation, IndirectUse, Lineage, ValueLineage};
+use writ_model::lineage::{Derivation, IndirectUse, Lineage, SourceColumn, ValueLineage};
+use writ_model::mask::MaskMisuse;
 use writ_model::{Catalog, ColumnMasks, Relation};
 
 use crate::names::search_path::{NameContext, ResolvedRelation};
@@ -68,6 +71,12 @@ pub(crate) struct LineagePass<'a> {
     expansion: ViewExpansion,
     /// Set in a pass that looks for computations on masks. It leaves out every use that masks do not falsify.
     masks: Option<&'a ColumnMasks>,
+    /// The positions of the equality filters that the rewrite has made compare real values.
+    matched_filters: Option<&'a BTreeSet<i32>>,
+    /// Set, with `masks`, in a pass that looks only for computations on hashes that are not exact.
+    checks_hashes: bool,
+    /// The reasons, other than the usual one, that this pass has found a use of a hash to be wrong.
+    hash_misuses: BTreeMap<SourceColumn, MaskMisuse>,
     pub(crate) lineage: Lineage,
     depth: usize,
     steps: usize,
@@ -104,6 +113,9 @@ impl<'a> LineagePass<'a> {
             names,
             expansion,
             masks: None,
+            matched_filters: None,
+            checks_hashes: false,
+            hash_misuses: BTreeMap::new(),
             lineage: Lineage::default(),
             depth: 0,
             steps: 0,
@@ -141,10 +153,13 @@ impl<'a> LineagePass<'a> {
         let names = NameContext { search_path: Vec::new(), ..NameContext::default() };
         let mut pass = LineagePass::new(self.catalog, &names, self.expansion);
         pass.masks = self.masks;
+        pass.matched_filters = self.matched_filters;
+        pass.checks_hashes = self.checks_hashes;
         pass.depth = self.depth + 1;
         pass.steps = self.steps;
         let columns = pass.trace_select(&query, None);
         self.steps = pass.steps;
+        self.hash_misuses.append(&mut pass.hash_misuses);
         Some((columns?, pass.finish()))
     }
 
@@ -209,6 +224,9 @@ impl<'a> LineagePass<'a> {
 
     fn record_indirect_uses(&mut self, place: IndirectUse, sum: LineageAccumulator) {
         self.lineage.partial |= sum.unknown;
+        if self.checks_hashes && !sum.aggregate {
+            return;
+        }
         self.lineage.uses.extend(sum.sources.into_iter().map(|s| (place, s)));
     }
 
@@ -391,7 +409,7 @@ impl<'a> LineagePass<'a> {
     fn record_indirect_value_uses(&mut self, place: IndirectUse, value: &ValueLineage) {
         let afford = self.charge_budget(1 + value.sources.len());
         self.lineage.partial |= !afford || value.derivation == Derivation::Unknown;
-        if !afford {
+        if !afford || (self.checks_hashes && value.derivation != Derivation::Aggregate) {
             return;
         }
         self.lineage.uses.extend(value.sources.iter().map(|s| (place, *s)));
@@ -414,6 +432,7 @@ impl<'a> LineagePass<'a> {
 
         // The columns are paired by position, and take their names from the left operand.
         self.lineage.is_positional = true;
+        let is_union_all = select.all && select.op() == pb::SetOperation::SetopUnion;
         let mut columns: Vec<TracedColumn> = Vec::with_capacity(left_columns.len());
         for (left, right) in left_columns.into_iter().zip(right_columns) {
             let is_identity = left.value.derivation == Derivation::Identity
@@ -421,11 +440,13 @@ impl<'a> LineagePass<'a> {
             let mut sum = LineageAccumulator::new();
             self.add_sources(&mut sum, &left.value);
             self.add_sources(&mut sum, &right.value);
+            if self.checks_hashes && !is_union_all {
+                hashes::mark_if_forms_differ(self, &mut sum);
+            }
             columns.push(TracedColumn { name: left.name, value: sum.into_lineage(is_identity) });
         }
 
         // Every operation except UNION ALL compares whole rows.
-        let is_union_all = select.all && select.op() == pb::SetOperation::SetopUnion;
         if !is_union_all {
             for column in &columns {
                 self.record_indirect_value_uses(IndirectUse::Group, &column.value);
@@ -566,6 +587,9 @@ impl<'a> LineagePass<'a> {
             for item in scope.items.iter().skip(left_start) {
                 self.trace_from_item_column(item, name, &mut compared_columns);
             }
+            if self.checks_hashes {
+                hashes::mark_if_forms_differ(self, &mut compared_columns);
+            }
             self.record_indirect_uses(IndirectUse::Join, compared_columns);
         }
 
@@ -672,6 +696,7 @@ mod accumulator;
 pub(crate) mod assignments;
 mod blocks;
 mod expression;
+mod hashes;
 mod helpers;
 mod masked;
 mod writes;

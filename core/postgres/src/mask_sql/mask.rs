@@ -9,7 +9,9 @@ use writ_model::{
     Catalog, Column, ColumnMasks, ColumnRef, OpaqueReason, Relation, RelationUse, StatementFacts,
 };
 
-use crate::mask_sql::mask_expressions::{computed_mask_sql, constant_mask_sql, is_constant};
+use crate::mask_sql::mask_expressions::{
+    computed_mask_sql, constant_mask_sql, has_plausible_constant, is_constant,
+};
 use crate::names::scope::relatives_sharing_rows;
 use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
@@ -46,13 +48,17 @@ pub(crate) fn effective_column_masks(
     }
 
     // A mask that does not support the column's type falls back to redaction.
+    let prefers_null = masks.prefers_null() && !relation.is_system();
     for (name, mask) in &mut column_masks {
-        if is_constant(mask) {
+        if is_constant(mask) && !prefers_null {
             continue;
         }
-        let sql = relation.column(name).and_then(|column| computed_mask_sql(column, mask, name));
-        if sql.is_none() {
+        let Some(column) = relation.column(name) else { continue };
+        if !is_constant(mask) && computed_mask_sql(column, mask, name).is_none() {
             mask.kind = MaskKind::Redact;
+        }
+        if prefers_null && mask.kind == MaskKind::Redact && has_plausible_constant(column) {
+            mask.kind = MaskKind::Null;
         }
     }
     column_masks

@@ -10,7 +10,7 @@
 //! - The SQL never contains a key. Keyed masks read [`MASK_KEY_SETTINGS`], which the edge sets when
 //!   it connects.
 
-use writ_model::mask::{ColumnMask, REDACTIONS_BY_TAG, redaction_for_tag};
+use writ_model::mask::{ColumnMask, REDACTIONS_BY_TAG, is_email_tag, redaction_for_tag};
 use writ_model::{Column, MaskKind};
 
 use crate::mask_sql::{hmac_masks, json_masks, unkeyed_masks};
@@ -100,6 +100,39 @@ pub(crate) fn constant_mask_sql(column: &Column, mask: &ColumnMask, table: &str)
     }
 }
 
+/// The kind of value that a hash is. Hashes of different forms are never equal.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum HashForm {
+    /// This number of hexadecimal digits.
+    Text(usize),
+    /// A value of the type with this name.
+    Other(String),
+}
+
+/// Returns the form of a column's hashes, or `None` if its mask is not a hash.
+pub(crate) fn hash_form(column: &Column, mask: &ColumnMask) -> Option<HashForm> {
+    let MaskKind::Hash { characters } = mask.kind else { return None };
+    let type_name = column.type_name.trim_end_matches("[]");
+    let (base, _) = split_type_and_length(type_name);
+
+    let input = MaskInput { type_name, base, value: "", redacted: "" };
+    if !input.is_text() {
+        return Some(HashForm::Other(base.to_owned()));
+    }
+    Some(HashForm::Text(usize::from(characters).min(input.length_max().unwrap_or(usize::MAX))))
+}
+
+/// Returns true for a number, a date, a time or a Boolean. Its redacted constant, such as 0, looks like data.
+pub(crate) fn has_plausible_constant(column: &Column) -> bool {
+    let (base, length) = split_type_and_length(&column.type_name);
+    let is_plausible = |constant: String| {
+        ["0", "false"].contains(&constant.as_str())
+            || ["1900-01-01", "00:00:00"].iter().any(|it| constant.starts_with(it))
+    };
+    let is_scalar = !column.type_name.ends_with("[]");
+    is_scalar && base != "macaddr" && redacted_constant(base, length, "").is_some_and(is_plausible)
+}
+
 /// Returns the redacted value of a column as text, or `None` if it is NULL.
 pub(crate) fn redacted_text(column: &Column, mask: &ColumnMask) -> Option<String> {
     let element_type = column.type_name.strip_suffix("[]");
@@ -148,6 +181,15 @@ pub(crate) fn qualified_type(type_name: &str) -> String {
 fn scalar_mask_sql(type_name: &str, mask: &ColumnMask, value: &str) -> Option<String> {
     let (base, length) = split_type_and_length(type_name);
     let redacted = redacted_constant(base, length, mask.tag.as_str())?;
+
+    // Nobody distinguishes e-mail addresses by case, so their hashes must join. The collation "C" is the same on every server.
+    let ignores_case = matches!(mask.kind, MaskKind::Hash { .. })
+        && is_text(base)
+        && is_email_tag(mask.tag.as_str());
+    let value = match ignores_case {
+        true => &format!("pg_catalog.lower(({value})::pg_catalog.text COLLATE pg_catalog.\"C\")"),
+        false => value,
+    };
 
     let type_name = qualified_type(type_name);
     let column = MaskInput { type_name: &type_name, base, value, redacted: &redacted };

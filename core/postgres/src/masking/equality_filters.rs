@@ -69,6 +69,11 @@ fn find_comparable_type(type_name: &str) -> Option<&'static ComparableType> {
     COMPARABLE_TYPES.iter().find(|comparable| comparable.columns.contains(&base))
 }
 
+/// Returns true if a filter on a column of this type can compare real values.
+pub(crate) fn is_comparable_type(type_name: &str) -> bool {
+    find_comparable_type(type_name).is_some()
+}
+
 /// A condition on a column that may be matched.
 struct EqualityFilter {
     alias: String,
@@ -79,7 +84,7 @@ struct EqualityFilter {
 impl MaskRewriter<'_> {
     /// Moves the permitted equality filters from `condition` into the subselects of `from`.
     pub(crate) fn push_down_filters(
-        &self,
+        &mut self,
         condition: &mut Option<Box<Node>>,
         from: &mut [Node],
         resolver: &NameResolver<'_>,
@@ -105,7 +110,7 @@ impl MaskRewriter<'_> {
     /// Removes the permitted equality filters on a write's target from `condition`. The caller must
     /// restore them with [`restore_filters`].
     pub(crate) fn take_target_filters(
-        &self,
+        &mut self,
         condition: &mut Option<Box<Node>>,
         target: &RangeEntry,
         resolver: &NameResolver<'_>,
@@ -128,7 +133,7 @@ impl MaskRewriter<'_> {
     /// Passes each permitted equality filter in `condition` to `take`, and removes those that it
     /// accepts.
     fn take_equality_filters(
-        &self,
+        &mut self,
         condition: &mut Option<Box<Node>>,
         mut take: impl FnMut(EqualityFilter) -> bool,
         resolver: &NameResolver<'_>,
@@ -138,7 +143,13 @@ impl MaskRewriter<'_> {
         }
         let Some(whole) = condition.take() else { return };
         let mut parts = split_conjuncts(*whole);
-        parts.retain(|part| !self.as_equality_filter(part, resolver).is_some_and(&mut take));
+        parts.retain(|part| {
+            let is_taken = self.as_equality_filter(part, resolver).is_some_and(&mut take);
+            if is_taken && let Some(NodeEnum::AExpr(comparison)) = &part.node {
+                self.matched_filters.insert(comparison.location);
+            }
+            !is_taken
+        });
         *condition = join_with_and(parts);
     }
 

@@ -306,6 +306,12 @@ impl Authorization {
         self.is_read_only
     }
 
+    /// Returns true if the session gets NULL for a redacted number, date or Boolean.
+    #[must_use]
+    pub fn prefers_null_masks(&self) -> bool {
+        self.client.channel.prefers_null_masks(self.limits.read_only)
+    }
+
     /// Returns the accounts that the session's usage is charged to.
     #[must_use]
     pub fn accounts(&self) -> &UsageAccounts {

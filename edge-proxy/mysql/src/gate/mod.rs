@@ -57,7 +57,13 @@ fn evaluate_masks(
 ) -> Result<ColumnMasks, Denial> {
     let state = inputs.state();
     let context = inputs.authorization().request_context(now);
-    state.policies.masks(&inputs.subject(), &context, state.tables.sensitive.list())
+    let mut masks =
+        state.policies.masks(&inputs.subject(), &context, state.tables.sensitive.list())?;
+
+    if inputs.authorization().prefers_null_masks() {
+        writ_mysql::replace_plausible_constants(&mut masks, &state.tables.catalog);
+    }
+    Ok(masks)
 }
 
 impl EngineGate for MysqlGate {

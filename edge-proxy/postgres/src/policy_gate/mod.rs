@@ -231,9 +231,10 @@ impl StatementEvaluator {
     #[inline]
     fn holds_for_other_literals(&self, decision: &PostgresDecision) -> bool {
         // Whether a lock timeout is lowered depends on its value. Opaque reasons quote the SQL, and
-        // an estimate applies to one SQL string.
+        // an estimate applies to one SQL string. A hash may be compared only with a literal that is a hash.
         !decision.facts.settings.contains(writ_postgres::LOCK_TIMEOUT)
             && decision.facts.opaque.is_empty()
+            && decision.masking.computed_on.is_none()
             && !self.inputs.state().policies.needs_row_estimates()
     }
 

@@ -216,6 +216,9 @@ impl DatabaseState {
         if login != LoginKind::Main {
             masks.mark_for_limited_role();
         }
+        if authorization.prefers_null_masks() {
+            masks.prefer_null();
+        }
         Ok(masks)
     }
 

@@ -241,7 +241,10 @@ fn the_mask_and_the_rules_decide_whether_a_computation_is_refused() {
         (permit("Match"), "id > 1 AND ssn = '5'", "allow"),
         (permit("Match"), "id > 1 OR ssn = '5'", "deny"),
         (permit("Match"), "ssn < '5'", "deny"),
-        (mask("hash"), "ssn < '5'", "allow"),
+        (mask("partial(0,4)"), "ssn < '5'", "allow"),
+        (mask("hash"), "ssn < '5'", "deny"),
+        (mask("hash"), "ssn = '5'", "deny"),
+        (mask("hash"), "lower(ssn) IN (SELECT ssn::text FROM customers)", "allow"),
         (mask("null"), "ssn IS NULL", "deny"),
     ] {
         let text = format!("SELECT id FROM customers WHERE {condition}");

@@ -1,0 +1,129 @@
+"""A statement on masked columns gives the right answer, a visible mask or an error (E10)."""
+
+import pytest
+
+from agents.delegation import Delegation
+from approvals.helpers import wait_for_edge
+from masking.test_extended_roles import mask_rule, permit_rule
+from testkit.dev import COMPUTES_ON_MASKS, until
+
+pytestmark = pytest.mark.timeout(240)
+
+HASHED_EMAILS = mask_rule("hash", "pii.email")
+
+EXACT = [
+    "SELECT count(DISTINCT email), count(email) FROM customers",
+    "SELECT count(*) FROM customers c JOIN signups s ON c.email = s.email",
+    "SELECT count(*) FROM customers JOIN signups USING (email)",
+    "SELECT count(*) FROM customers c JOIN signups s ON lower(c.email)::varchar = s.email::text",
+    "SELECT count(*) FROM customers WHERE email IN (SELECT email FROM signups)",
+    "SELECT count(*) FROM customers c WHERE NOT EXISTS (SELECT FROM signups s WHERE s.email = c.email)",
+    "SELECT count(*) FROM (SELECT email FROM customers INTERSECT SELECT email FROM signups) both_tables",
+    "SELECT count(*) FROM (SELECT lower(email) FROM signups GROUP BY 1 HAVING count(*) > 1) repeated",
+    "SELECT max(n) FROM (SELECT count(*) OVER (PARTITION BY email) n FROM signups) counted",
+    "SELECT count(*) FILTER (WHERE email IS NULL), sum(CASE WHEN email IS NOT NULL THEN 1 ELSE 0 END) FROM signups",
+]
+
+WRONG = {
+    "SELECT count(*) FROM customers WHERE email LIKE '%.org'": "this computation",
+    "SELECT split_part(email, '@', 2), count(*) FROM customers GROUP BY 1": "this computation",
+    "SELECT avg(length(email)) FROM customers": "this computation",
+    "SELECT min(email) FROM customers": "this computation",
+    "SELECT count(*) FROM customers WHERE email > 'm'": "this computation",
+    "SELECT count(DISTINCT left(email, 1)) FROM customers": "this computation",
+    "WITH parts AS (SELECT substr(email, 1, 3) AS part FROM customers) SELECT count(DISTINCT part) FROM parts": "this computation",
+    "SELECT count(*) FROM mail_domains": "this computation",
+    "SELECT count(*) FROM customers WHERE email = 'ann@example.com'": "never equals a real value",
+    "SELECT count(*) FROM customers WHERE lower(email) IN ('ann@example.com')": "never equals a real value",
+    "SELECT count(*) FROM customers c JOIN short_signups s ON c.email = s.email": "never equal",
+    "SELECT count(*) FROM customers JOIN short_signups USING (email)": "never equal",
+    "SELECT count(*) FROM customers WHERE email IN (SELECT email FROM short_signups)": "never equal",
+    "SELECT email FROM customers EXCEPT SELECT email FROM short_signups": "never equal",
+}
+
+
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    dev = new_dev().start()
+    dev.direct("CREATE TABLE signups AS SELECT id, email::text FROM customers WHERE id <= 40",
+               "INSERT INTO signups SELECT id, email FROM signups WHERE id <= 5", "INSERT INTO signups VALUES (0, NULL)",
+               "CREATE TABLE short_signups AS SELECT id, email::varchar(24) FROM customers WHERE id <= 40",
+               "CREATE TABLE shouted_signups AS SELECT id, upper(email) AS email FROM customers WHERE id <= 40",
+               "CREATE VIEW mail_domains AS SELECT DISTINCT split_part(email, '@', 2) FROM customers")
+    for table in ("signups", "short_signups", "shouted_signups"):
+        dev.writ("databases", "classify", "shop", f"public.{table}.email", "--set", "pii.email", "--ahead", token="ADMIN")
+    use_policy(dev, HASHED_EMAILS)
+    until("the new tables to be hashed", lambda: len(outcome(dev, "SELECT email FROM shouted_signups WHERE id = 1")) == 32)
+    return dev
+
+
+def use_policy(dev, text):
+    dev.apply_policy(text)
+    wait_for_edge(dev)
+
+
+def outcome(dev, sql, who="ANALYST"):
+    """Returns the rows of a statement, or its error."""
+    done = dev.run(["psql", dev.url(who), "-XAt", "-c", sql], check=False)
+    return (done.stderr if done.returncode else done.stdout).strip()
+
+
+def test_a_hash_gives_the_real_answer_or_an_error(dev):
+    assert {sql: outcome(dev, sql) for sql in EXACT} == {sql: dev.direct(sql) for sql in EXACT}
+    known_hash = outcome(dev, "SELECT email FROM customers WHERE id = 7")
+    assert outcome(dev, f"SELECT id FROM customers WHERE email = '{known_hash}'") == "7"
+
+    # The first of these has the same shape as the statement that has just been allowed.
+    assert "never equals a real value" in outcome(dev, "SELECT id FROM customers WHERE email = 'ann@example.com'")
+    assert {sql: found for sql, problem in WRONG.items() if problem not in (found := outcome(dev, sql))} == {}
+
+    # Negative control: without the refusal, the answer is wrong.
+    sql = "SELECT count(*) FROM customers WHERE email LIKE '%@%'"
+    use_policy(dev, HASHED_EMAILS + COMPUTES_ON_MASKS)
+    try:
+        assert outcome(dev, sql) == "0" != dev.direct(sql)
+    finally:
+        use_policy(dev, HASHED_EMAILS)
+
+
+def test_a_filter_that_cannot_match_real_values_is_an_error(dev):
+    dev.direct("CREATE VIEW people AS SELECT id, ssn FROM customers")
+    ssn = dev.direct("SELECT ssn FROM customers WHERE id = 7")
+    use_policy(dev, HASHED_EMAILS + permit_rule("Match", 'resource.tag == "pii.national_id"'))
+    try:
+        assert outcome(dev, f"SELECT id FROM customers WHERE ssn = '{ssn}'") == "7"
+        until("the view to be known", lambda: outcome(dev, "SELECT id FROM people WHERE id = 7") == "7")
+        for source in ("people", "(SELECT * FROM customers) c", "orders o LEFT JOIN customers c ON c.id = o.customer_id"):
+            assert "customers.ssn is masked for you" in outcome(dev, f"SELECT count(*) FROM {source} WHERE ssn = '{ssn}'"), source
+    finally:
+        use_policy(dev, HASHED_EMAILS)
+
+
+def test_hashes_of_email_addresses_ignore_case(dev):
+    sql = "SELECT count(*) FROM customers JOIN shouted_signups USING (email)"
+    assert (outcome(dev, sql), dev.direct(sql)) == ("40", "0")
+
+
+def test_a_reader_gets_null_for_a_redacted_date_and_a_developer_a_constant(dev):
+    sql = "SELECT birth_date IS NULL FROM customers"
+    assert "is masked for you" in outcome(dev, sql)
+
+    sql = "SELECT id, birth_date, ssn FROM customers WHERE id = 1"
+    assert outcome(dev, sql) == "1||***-**-****"
+    assert outcome(dev, sql, "DEVELOPER") == "1|1900-01-01|***-**-****"
+
+    agent = Delegation(dev, "count birthdays")
+    result = agent.call("query", sql=sql)
+    assert result["rows"] == [[1, None, "***-**-****"]]
+    assert sorted(result["masked_columns"]) == ["public.customers.birth_date", "public.customers.ssn"]
+    assert "masked_columns" not in agent.call("query", sql="SELECT id FROM customers WHERE id = 1")
+
+
+def test_computing_on_an_unclassified_column_says_who_can_classify_it(dev):
+    dev.direct("CREATE TABLE scores (id int PRIMARY KEY, remark bytea)")
+    sql = "SELECT count(DISTINCT remark) FROM scores"
+    until("the new table to be known", lambda: "masked until it is classified" in outcome(dev, sql))
+    assert "dba or admins can classify it, for example: writ databases classify shop public.scores.remark --harmless" in outcome(dev, sql)
+
+    dev.writ("databases", "classify", "shop", "public.scores.remark", "--harmless", token="ADMIN")
+    until("the column to be harmless", lambda: outcome(dev, sql) == "0")
