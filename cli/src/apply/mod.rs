@@ -213,7 +213,7 @@ async fn execute_plan(
     Ok(next_steps)
 }
 
-/// If `step` has added or changed a database with limited roles, has an edge set them up. Returns what is left to do.
+/// If `step` has added or changed a database with limited roles, has an edge set them up. Returns the remaining steps.
 async fn set_up_roles(
     settings: &ClientSettings,
     admin: &mut AdminClient,
