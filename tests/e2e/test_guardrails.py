@@ -183,11 +183,12 @@ def test_a_read_only_session_cannot_be_made_writable(dev):
     alone.cursor().execute(tricks[0])
     alone.cursor().execute("UPDATE products SET stock = stock WHERE id = 1")
     alone.close()
-    # An Unmasked right keeps the session on the main login, where only the edge stops a write.
+    # A session without masks uses the main login, where only the edge stops a write.
     dev.apply_policy('@id("smoke.reader") @access_mode("read_only")\n'
                      'permit (principal == User::"dana", action == Action::"Connect", resource);\n'
                      '@id("smoke.reader-sees")\n'
-                     'permit (principal == User::"dana", action == Action::"Unmasked", resource) when { resource.tag == "pii.email" };\n')
+                     'permit (principal == User::"dana", action == Action::"Unmasked", resource);\n')
+    assert dev.psql("DEVELOPER", "SELECT current_user") == "shop_app"
     connection = psycopg2.connect(dev.url("DEVELOPER"), options="-c default_transaction_read_only=off")
     connection.autocommit = True
     cursor = connection.cursor()

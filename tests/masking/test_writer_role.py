@@ -318,6 +318,8 @@ def test_truncating_a_new_table_can_be_approved(dev):
 
 
 def test_names_and_views_that_depend_on_the_current_role_are_refused(dev):
+    # Otherwise the edge would copy the new search path at once.
+    dev.as_superuser("ALTER ROLE shop_app NOCREATEROLE")
     dev.direct("CREATE TABLE public.home AS SELECT 2 AS n; CREATE VIEW public.own_rows AS SELECT 1 AS n WHERE current_user = 'shop_app';"
                "CREATE SCHEMA shop_app; CREATE TABLE shop_app.home AS SELECT 1 AS n")
     try:
@@ -330,6 +332,7 @@ def test_names_and_views_that_depend_on_the_current_role_are_refused(dev):
         until("the same table", lambda: dev.psql("DEVELOPER", "TABLE home", check=False).stdout == "1\n")
     finally:
         dev.direct("DROP SCHEMA shop_app CASCADE; DROP VIEW own_rows")
+        dev.as_superuser("ALTER ROLE shop_app CREATEROLE")
 
 
 def test_a_temporary_sequence_cannot_replace_one_that_a_trigger_uses(dev):
