@@ -35,6 +35,13 @@ WRONG = {
     "SELECT count(*) FROM mail_domains": "this computation",
     "SELECT count(*) FROM customers WHERE email = 'ann@example.com'": "never equals a real value",
     "SELECT count(*) FROM customers WHERE lower(email) IN ('ann@example.com')": "never equals a real value",
+    "SELECT count(*) FROM customers WHERE lower(email) = lower('Ann@example.com')": "never equals a real value",
+    "SELECT count(*) FROM customers WHERE email = ANY (ARRAY['ann@example.com'])": "never equals a real value",
+    "SELECT count(*) FROM customers WHERE email = ANY ('{ann@example.com}')": "never equals a real value",
+    "SELECT count(*) FROM customers WHERE email IN (VALUES ('ann@example.com'))": "never equals a real value",
+    "SELECT count(*) FROM orders o WHERE NOT EXISTS (SELECT FROM customers c WHERE c.email = o.status::text)": "never equals a real value",
+    "SELECT rank() OVER w FROM customers WINDOW w AS (ORDER BY email)": "this computation",
+    "SELECT count(*) FROM customers, unnest(ARRAY[email]) e WHERE e LIKE 'a%'": "this computation",
     "SELECT count(*) FROM customers c JOIN short_signups s ON c.email = s.email": "never equal",
     "SELECT count(*) FROM customers JOIN short_signups USING (email)": "never equal",
     "SELECT count(*) FROM customers WHERE email IN (SELECT email FROM short_signups)": "never equal",
@@ -105,8 +112,8 @@ def test_hashes_of_email_addresses_ignore_case(dev):
 
 
 def test_a_reader_gets_null_for_a_redacted_date_and_a_developer_a_constant(dev):
-    sql = "SELECT birth_date IS NULL FROM customers"
-    assert "is masked for you" in outcome(dev, sql)
+    for expression in ("birth_date IS NULL", "coalesce(birth_date, '2000-01-01')"):
+        assert "is masked for you" in outcome(dev, f"SELECT {expression} FROM customers")
 
     sql = "SELECT id, birth_date, ssn FROM customers WHERE id = 1"
     assert outcome(dev, sql) == "1||***-**-****"
@@ -117,6 +124,15 @@ def test_a_reader_gets_null_for_a_redacted_date_and_a_developer_a_constant(dev):
     assert result["rows"] == [[1, None, "***-**-****"]]
     assert sorted(result["masked_columns"]) == ["public.customers.birth_date", "public.customers.ssn"]
     assert "masked_columns" not in agent.call("query", sql="SELECT id FROM customers WHERE id = 1")
+
+
+def test_a_key_of_a_redacted_document_is_an_error_and_not_null(dev):
+    dev.direct("""CREATE TABLE responses AS SELECT 1 AS id, '{"decline_code": "expired"}'::jsonb AS body""")
+    dev.writ("databases", "classify", "shop", "public.responses.body", "--set", "payment.card", "--ahead", token="ADMIN")
+    until("the mask", lambda: "is masked for you" in outcome(dev, "SELECT body->>'decline_code' FROM responses"))
+
+    assert "is masked for you" in outcome(dev, "SELECT body['decline_code'] FROM responses")
+    assert outcome(dev, "SELECT to_jsonb(c)->>'id' FROM customers c WHERE id = 1", "DEVELOPER") == "1"
 
 
 def test_computing_on_an_unclassified_column_says_who_can_classify_it(dev):

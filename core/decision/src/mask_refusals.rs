@@ -24,12 +24,13 @@ pub fn computation_refusal(
     column: &ColumnRef,
     misuse: MaskMisuse,
 ) -> Decision {
+    const REQUEST_ACCESS: &str = "request unmasked access, for example: writ access request --group pii-readers --for 1h --reason TEXT";
     const WRONG_ANSWER: &str =
         "so filtering, joining, grouping or aggregating on it would give a wrong answer";
     let (problem, next_step) = match misuse {
         MaskMisuse::Constant => (
             format!("is masked for you, {WRONG_ANSWER}"),
-            "only select the column, or request unmasked access, for example: writ access request --group pii-readers --for 1h --reason TEXT".to_owned(),
+            format!("only select the column, or {REQUEST_ACCESS}"),
         ),
         MaskMisuse::Unclassified => (
             format!("is masked until it is classified, {WRONG_ANSWER}"),
@@ -41,7 +42,7 @@ pub fn computation_refusal(
         ),
         MaskMisuse::HashComputation => (
             "is hashed for you, so this computation on it would give a wrong answer".to_owned(),
-            "a hash can be selected, compared for equality, joined, grouped and counted, also through lower() or a cast to text".to_owned(),
+            format!("only select it, compare it for equality, join, group or count, also through lower() or a cast to text. Otherwise, {REQUEST_ACCESS}"),
         ),
         MaskMisuse::HashLengths => (
             "is hashed for you, and is compared with hashes of another length or type, which are never equal".to_owned(),
@@ -49,7 +50,7 @@ pub fn computation_refusal(
         ),
         MaskMisuse::HashAndValue => (
             "is hashed for you, so it never equals a real value".to_owned(),
-            "compare it with a hash from another result, or ask an administrator for the Match permission".to_owned(),
+            format!("compare it with another hash, or {REQUEST_ACCESS}"),
         ),
     };
 

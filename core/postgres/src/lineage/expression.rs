@@ -2,6 +2,7 @@
 //! rows.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::MaskKind;
 use writ_model::Relation;
 use writ_model::lineage::{SourceColumn, ValueLineage};
 
@@ -222,11 +223,11 @@ impl<'a> LineagePass<'a> {
                 self.trace_optional_expr(assignment.source.as_deref(), scope, lineage)
             }
             NodeEnum::AIndirection(access) => {
-                self.trace_optional_expr(access.arg.as_deref(), scope, lineage)
+                self.trace_document(access.arg.as_deref(), scope, lineage)
             }
 
             // These have the sources of all their elements.
-            NodeEnum::CoalesceExpr(call) => self.trace_exprs(&call.args, scope, lineage),
+            NodeEnum::CoalesceExpr(call) => self.trace_coalesce(call, scope, lineage),
             NodeEnum::AArrayExpr(array) => self.trace_exprs(&array.elements, scope, lineage),
             NodeEnum::RowExpr(row) => self.trace_exprs(&row.args, scope, lineage),
             NodeEnum::List(list) => self.trace_exprs(&list.items, scope, lineage),
@@ -252,11 +253,41 @@ impl<'a> LineagePass<'a> {
             pass.trace_optional_expr(operator.lexpr.as_deref(), scope, sum);
             pass.trace_optional_expr(operator.rexpr.as_deref(), scope, sum);
         };
-        if masked::operator_keeps_masks_visible(operator) {
+        let name = operator.name.last().and_then(parse::as_string);
+        if matches!(name, Some("->" | "->>" | "#>" | "#>>")) {
+            self.trace_document(operator.lexpr.as_deref(), scope, sum);
+            self.trace_optional_expr(operator.rexpr.as_deref(), scope, sum);
+        } else if masked::operator_keeps_masks_visible(operator) {
             trace_operands(self, sum);
         } else {
             masked::trace_predicate(self, sum, trace_operands);
         }
+    }
+
+    /// Adds a value of which the statement selects a key or an element.
+    fn trace_document(
+        &mut self,
+        document: Option<&'a Node>,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
+        masked::trace_hiding_operand(self, document, scope, sum, masked::is_redacted_document);
+    }
+
+    /// Adds the arguments of COALESCE to `sum`. It would replace a mask that is NULL with a value that looks real.
+    fn trace_coalesce(
+        &mut self,
+        call: &'a pb::CoalesceExpr,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
+        let Some((last, replaced)) = call.args.split_last() else { return };
+        for argument in replaced {
+            masked::trace_hiding_operand(self, Some(argument), scope, sum, |_, mask| {
+                mask.kind == MaskKind::Null
+            });
+        }
+        self.trace_expr(last, scope, sum);
     }
 
     fn trace_predicate_operand(

@@ -20,10 +20,10 @@ use crate::syntax_tree::parse;
 const HASH_PRESERVING_FUNCTIONS: &[&str] = &[
     "any_value", "array_agg", "array_to_json", "first_value", "json_agg", "json_build_array", "json_build_object",
     "json_object_agg", "lag", "last_value", "lead", "lower", "nth_value", "pg_typeof", "row_to_json", "text", "to_json",
-    "to_jsonb", "unnest",
+    "to_jsonb",
 ];
 
-/// Adds an operator, a call or a cast to `sum`. Returns false for any other expression, which the usual rules cover.
+/// Adds an operator, a call, a cast or a window to `sum`. Returns false for any other expression, which the usual rules cover.
 pub(super) fn trace_operation<'a>(
     pass: &mut LineagePass<'a>,
     expression: &'a NodeEnum,
@@ -37,6 +37,7 @@ pub(super) fn trace_operation<'a>(
         }
         NodeEnum::TypeCast(cast) => trace_cast(pass, cast, scope, sum),
         NodeEnum::FuncCall(call) => trace_call(pass, call, scope, sum),
+        NodeEnum::WindowDef(window) => trace_window(pass, window, scope, sum),
         _ => return false,
     }
     true
@@ -90,6 +91,7 @@ fn trace_subquery_test<'a>(
 
     // IN has no operator.
     if link.oper_name.is_empty() || is_equality(&link.oper_name) {
+        mark_if_compared_with_real_value(pass, &mut tested, link.subselect.as_deref());
         return add_equality(pass, sum, tested, results);
     }
     add_computed(pass, sum, tested);
@@ -138,22 +140,41 @@ fn trace_call<'a>(
         add_computed(pass, sum, inputs);
     }
 
-    // The order of hashes is arbitrary, so a rank or a running total in that order is too.
-    let mut order = LineageAccumulator::new();
-    let mut selection = LineageAccumulator::new();
-    pass.trace_optional_expr(call.agg_filter.as_deref(), scope, &mut selection);
+    let mut filter = LineageAccumulator::new();
+    pass.trace_optional_expr(call.agg_filter.as_deref(), scope, &mut filter);
+    add_exact(sum, filter);
+
     if let Some(window) = &call.over {
-        pass.trace_exprs(&window.partition_clause, scope, &mut selection);
-        pass.trace_exprs(&window.order_clause, scope, &mut order);
+        trace_window(pass, window, scope, sum);
     }
-    add_exact(sum, selection);
+}
+
+/// Adds a window to `sum`. The order of hashes is arbitrary, so a rank or a running total in that order is too.
+fn trace_window<'a>(
+    pass: &mut LineagePass<'a>,
+    window: &'a pb::WindowDef,
+    scope: &LineageScope<'a, '_>,
+    sum: &mut LineageAccumulator,
+) {
+    let mut partition = LineageAccumulator::new();
+    let mut order = LineageAccumulator::new();
+    pass.trace_exprs(&window.partition_clause, scope, &mut partition);
+    pass.trace_exprs(&window.order_clause, scope, &mut order);
+
+    add_exact(sum, partition);
     add_computed(pass, sum, order);
 }
 
 /// Marks columns that USING or a set operation compares as computed, if their hashes can never be equal.
 pub(super) fn mark_if_forms_differ(pass: &mut LineagePass<'_>, compared: &mut LineageAccumulator) {
-    if hash_forms(pass, compared).len() > 1 {
+    let form_count = hash_forms(pass, compared).len();
+    let has_real_values =
+        compared.sources.iter().any(|source| find_masked_column(pass, *source).is_none());
+
+    if form_count > 1 {
         mark_misused(pass, compared, MaskMisuse::HashLengths);
+    } else if form_count == 1 && has_real_values {
+        mark_misused(pass, compared, MaskMisuse::HashAndValue);
     }
 }
 
@@ -169,40 +190,67 @@ fn hash_forms(pass: &LineagePass<'_>, value: &LineageAccumulator) -> BTreeSet<Ha
     value.sources.iter().filter_map(form_of).collect()
 }
 
-/// Marks a hashed `value` as computed if `other` is a string, or a list with a string, that is no such hash.
+/// Marks a hashed `value` as computed if `other` has a string that is no such hash.
 fn mark_if_compared_with_real_value(
     pass: &mut LineagePass<'_>,
     value: &mut LineageAccumulator,
     other: Option<&Node>,
 ) {
-    let constants = match other {
-        Some(Node { node: Some(NodeEnum::List(list)) }) => list.items.as_slice(),
-        Some(node) => std::slice::from_ref(node),
-        None => return,
-    };
     let forms = Vec::from_iter(hash_forms(pass, value));
     let [HashForm::Text(length)] = forms.as_slice() else { return };
 
     // The string of `= ANY` is an array.
-    let can_match = |text: &str| {
-        text.starts_with('{')
-            || (text.len() == *length && text.bytes().all(|it| it.is_ascii_hexdigit()))
+    let is_hash =
+        |text: &str| text.len() == *length && text.bytes().all(|it| it.is_ascii_hexdigit());
+    let can_match = |text: &str| match text.strip_prefix('{').and_then(|it| it.strip_suffix('}')) {
+        Some(elements) => {
+            elements.split_terminator(',').all(|it| is_hash(it.trim().trim_matches('"')))
+        }
+        None => is_hash(text),
     };
-    if !constants.iter().filter_map(parse::string_constant).all(can_match) {
+    if !compared_strings(other).into_iter().all(can_match) {
         mark_misused(pass, value, MaskMisuse::HashAndValue);
     }
 }
 
+/// Returns the string constants of an operand, also those in a list, an array, `VALUES` or a call such as `lower`.
+fn compared_strings(operand: Option<&Node>) -> Vec<&str> {
+    let mut strings = Vec::new();
+    let mut pending = Vec::from_iter(operand);
+
+    while let Some(node) = pending.pop() {
+        match &node.node {
+            Some(NodeEnum::List(list)) => pending.extend(&list.items),
+            Some(NodeEnum::AArrayExpr(array)) => pending.extend(&array.elements),
+            Some(NodeEnum::SelectStmt(select)) => pending.extend(&select.values_lists),
+            Some(NodeEnum::FuncCall(call)) if call.args.len() == 1 => pending.extend(&call.args),
+            Some(NodeEnum::TypeCast(cast)) => pending.extend(cast.arg.as_deref()),
+            _ => strings.extend(parse::string_constant(node)),
+        }
+    }
+    strings
+}
+
+/// Adds the operands of an equality test. Hashes can equal only hashes of the same form.
 fn add_equality(
     pass: &mut LineagePass<'_>,
     sum: &mut LineageAccumulator,
     mut left: LineageAccumulator,
-    right: LineageAccumulator,
+    mut right: LineageAccumulator,
 ) {
     let left_forms = hash_forms(pass, &left);
     let right_forms = hash_forms(pass, &right);
-    if !left_forms.is_empty() && !right_forms.is_empty() && left_forms.is_disjoint(&right_forms) {
-        mark_misused(pass, &mut left, MaskMisuse::HashLengths);
+    match (left_forms.is_empty(), right_forms.is_empty()) {
+        (false, false) if left_forms != right_forms => {
+            mark_misused(pass, &mut left, MaskMisuse::HashLengths)
+        }
+        (false, true) if !right.sources.is_empty() => {
+            mark_misused(pass, &mut left, MaskMisuse::HashAndValue)
+        }
+        (true, false) if !left.sources.is_empty() => {
+            mark_misused(pass, &mut right, MaskMisuse::HashAndValue)
+        }
+        _ => {}
     }
 
     add_exact(sum, left);

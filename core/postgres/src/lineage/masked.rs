@@ -181,6 +181,30 @@ pub(super) fn trace_predicate<'a>(
     sum.add(&part.into_lineage(false));
 }
 
+/// Adds an operand whose operator hides some masks. `is_hidden` says which.
+pub(super) fn trace_hiding_operand<'a>(
+    pass: &mut LineagePass<'a>,
+    operand: Option<&'a Node>,
+    scope: &LineageScope<'a, '_>,
+    sum: &mut LineageAccumulator,
+    is_hidden: fn(&Column, &ColumnMask) -> bool,
+) {
+    if pass.masks.is_none() {
+        return pass.trace_optional_expr(operand, scope, sum);
+    }
+    let mut part = LineageAccumulator::new();
+    pass.trace_optional_expr(operand, scope, &mut part);
+
+    let mut masked = part.sources.iter().filter_map(|source| find_masked_column(pass, *source));
+    part.aggregate |= masked.any(|(_, column, mask)| is_hidden(column, &mask));
+    sum.add(&part.into_lineage(false));
+}
+
+/// Returns true for a document whose mask has no keys, so that every key is a false NULL.
+pub(super) fn is_redacted_document(column: &Column, mask: &ColumnMask) -> bool {
+    matches!(column.type_name.as_str(), "json" | "jsonb") && mask_expressions::is_constant(mask)
+}
+
 /// Adds the argument of `IS NULL` or `count`. The result is true if the mask is NULL exactly when the value is.
 pub(super) fn trace_null_test<'a>(
     pass: &mut LineagePass<'a>,
@@ -453,7 +477,7 @@ pub(super) fn trace_non_recursive_term<'a>(
 pub(super) fn operator_keeps_masks_visible(expression: &pb::AExpr) -> bool {
     let is_key = || matches!(expression.rexpr.as_deref(), Some(key @ Node { node: Some(NodeEnum::AConst(_)) }) if parse::string_constant(key).is_some());
     match expression.name.last().and_then(parse::as_string) {
-        Some("||" | "->" | "->>" | "#>" | "#>>" | "#-") => true,
+        Some("||" | "#-") => true,
         // Removes a key from a document.
         Some("-") => is_key(),
         _ => expression.kind() == pb::AExprKind::AexprNullif,
