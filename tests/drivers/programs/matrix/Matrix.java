@@ -355,7 +355,7 @@ public class Matrix {
             connection.setTransactionIsolation(Connection.TRANSACTION_SERIALIZABLE);
             connection.setAutoCommit(false);
             List<Object> found = new ArrayList<>(List.of(run("SHOW transaction_isolation"), run("SHOW transaction_read_only")));
-            found.add(attempt(() -> run("CREATE TABLE public.never (a int)")));
+            found.add(attempt(() -> run("CREATE TEMP TABLE never (a int)")));
             connection.rollback();
             connection.setAutoCommit(true);
             connection.setReadOnly(false);

@@ -157,7 +157,7 @@ async function transactions(client) {
   await check('transactions', 'an error in a savepoint', run(insert(70), 'SAVEPOINT s', insert(70), 'ROLLBACK TO s', insert(71), 'COMMIT'));
   await check('transactions', 'isolation and read only', run(
     'SET TRANSACTION ISOLATION LEVEL SERIALIZABLE READ ONLY DEFERRABLE', 'SHOW transaction_isolation', 'SHOW transaction_read_only',
-    'CREATE TABLE public.never (a int)', 'ROLLBACK'));
+    'CREATE TEMP TABLE never (a int)', 'ROLLBACK'));
 }
 
 async function errors(client) {

@@ -310,7 +310,7 @@ def isolation(connection):
     connection.autocommit = False
     connection.isolation_level, connection.read_only, connection.deferrable = psycopg.IsolationLevel.SERIALIZABLE, True, True
     found = [connection.execute(f"SHOW transaction_{what}").fetchone() for what in ["isolation", "read_only", "deferrable"]]
-    found += attempt_all([lambda: connection.execute("CREATE TABLE public.never (a int)")])
+    found += attempt_all([lambda: connection.execute("CREATE TEMP TABLE never (a int)")])
     connection.rollback()
     connection.isolation_level = connection.read_only = connection.deferrable = None
     connection.autocommit = True

@@ -185,7 +185,7 @@ def transactions(connection):
 def isolation(connection):
     connection.set_session(isolation_level="SERIALIZABLE", readonly=True, deferrable=True, autocommit=False)
     found = [rows(connection, f"SHOW transaction_{what}") for what in ["isolation", "read_only", "deferrable"]]
-    found += attempt_all([lambda: rows(connection, "CREATE TABLE public.never (a int)")])
+    found += attempt_all([lambda: rows(connection, "CREATE TEMP TABLE never (a int)")])
     connection.rollback()
     connection.set_session(isolation_level="DEFAULT", readonly="DEFAULT", deferrable="DEFAULT", autocommit=True)
     return found
