@@ -55,7 +55,7 @@ def test_both_engines_mask_the_same_columns_of_the_shop(dev):
     query = "SELECT id, full_name, ssn, email, phone, address, card_number, birth_date, loyalty_tier FROM customers WHERE id = 7"
     for who in ("DEVELOPER", "AGENT", "ANALYST", "ADMIN"):
         with connect(dev, who) as session:
-            assert "|".join(session.rows(query)[0]) == dev.psql(who, query), who
+            assert "|".join(value or "" for value in session.rows(query)[0]) == dev.psql(who, query), who
     assert SSN.search(dev.psql("ADMIN", query)) and not SSN.search(dev.psql("DEVELOPER", query))
 
 
