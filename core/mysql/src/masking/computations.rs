@@ -46,6 +46,8 @@ struct RowComparisons {
     has_set_operator: bool,
     has_comparing_set_operator: bool,
     has_natural_join: bool,
+    /// True if the statement can have a derived table or a temporary one, whose columns the catalog does not list.
+    has_unlisted_columns: bool,
     /// True if any query has `GROUP BY` or `HAVING`.
     has_grouping: bool,
 }
@@ -72,8 +74,10 @@ impl RowComparisons {
     /// A search for a column's name cannot find such uses, so they are collected once for the whole
     /// statement. `distinct_queries` has the number of each query that compares its selected
     /// values.
-    fn of_statement(StatementAnalyzer { tokens, scan, .. }: &StatementAnalyzer<'_>) -> Self {
-        let mut comparisons = Self::default();
+    fn of_statement(analyzer: &StatementAnalyzer<'_>) -> Self {
+        let StatementAnalyzer { tokens, scan, session, .. } = analyzer;
+        let mut comparisons =
+            Self { has_unlisted_columns: session.reads_earlier_values, ..Self::default() };
         for at in scan.start..tokens.len() {
             let TokenPlace { clause, query, .. } = scan.place(at);
             let keyword = tokens.keyword(at);
@@ -104,6 +108,12 @@ impl RowComparisons {
                     comparisons.has_comparing_set_operator = true;
                 }
                 (_, "natural") => comparisons.has_natural_join = true,
+                (_, "json_table") => comparisons.has_unlisted_columns = true,
+                (_, "select" | "values" | "table" | "with")
+                    if tokens.is_symbol(before(at), b'(') =>
+                {
+                    comparisons.has_unlisted_columns = true;
+                }
                 _ => {}
             }
         }
@@ -171,7 +181,7 @@ impl StatementMasker<'_, '_> {
         // A natural join compares the columns that have the same name in two tables.
         if search.comparisons.has_natural_join {
             let owners = tables.iter().filter(|other| other.table.column(&column.name).is_some());
-            if owners.count() > 1 {
+            if owners.count() > 1 || search.comparisons.has_unlisted_columns {
                 return true;
             }
         }

@@ -77,6 +77,8 @@ fn a_constant_mask_may_only_be_selected_and_ordered() {
         ("SELECT 1 FROM orders WHERE code IN (SELECT ssn FROM people)", true),
         ("SELECT 1 FROM people a JOIN people b USING (ssn)", true),
         ("SELECT 1 FROM people a NATURAL JOIN people b", true),
+        ("SELECT 1 FROM people NATURAL JOIN (SELECT '1' AS ssn) guess", true),
+        ("SELECT tier FROM people NATURAL JOIN orders", false),
         ("SELECT DISTINCT ssn FROM people", true),
         ("SELECT DISTINCT p.id, ssn FROM people p JOIN orders o", false),
         ("SELECT DISTINCT o.id, ssn FROM people p JOIN orders o", true),
