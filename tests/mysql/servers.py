@@ -47,6 +47,12 @@ class Server:
             for statement in ("CREATE DATABASE app CHARACTER SET utf8mb4", f"CREATE USER app IDENTIFIED BY '{PASSWORD}'", "GRANT ALL ON app.* TO app"):
                 root.query(statement).ok()
 
+    def create_operator(self):
+        """Creates the account with which `harden_as_operator` sets up the limited accounts."""
+        with Connection(self.root_url) as root:
+            root.rows(f"CREATE USER operator IDENTIFIED BY '{PASSWORD}'")
+            root.rows("GRANT ALL ON *.* TO operator WITH GRANT OPTION")
+
     def start(self):
         self.process = self.dev.spawn(self.kind, *self.command)
         until("the server", lambda: Connection(self.root_url), 120, ignore=(OSError, ServerError)).socket.close()
@@ -67,9 +73,29 @@ def direct(dev, *statements):
         return [session.rows(it) for it in statements][-1]
 
 
+def harden(dev, *options, **more):
+    return dev.writ("databases", "harden", "app", *options, token="ADMIN", **more)
+
+
+def harden_as_operator(dev, *options, **more):
+    options = [*options, "--admin-username", "operator", "--admin-password-variable", "WRIT_CREDENTIAL_ADMIN"]
+    return harden(dev, "--apply", *options, env={"WRIT_CREDENTIAL_ADMIN": PASSWORD}, **more)
+
+
+def turn_on_accounts(dev):
+    """Turns the limited accounts on, and returns the notes. If that needs an approval, a second run creates them."""
+    return harden_as_operator(dev).stderr + harden_as_operator(dev).stderr
+
+
+def account_of(dev, who):
+    with connect(dev, who) as session:
+        return session.value("SELECT CURRENT_USER()").split("@")[0]
+
+
 def connect_directly_as(dev, account):
     """Connects a limited account without the edge."""
-    password = role_password(url_of(dev, "DIRECT"), account)
+    database = "shop-mysql" if account.startswith("shop_") else "app"
+    password = role_password(url_of(dev, "DIRECT"), f"{account}\0prod/{database}")
     return Connection(re.sub("//.*@", f"//{account}:{password}@", url_of(dev, "DIRECT")))
 
 

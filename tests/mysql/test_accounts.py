@@ -7,7 +7,7 @@ import pytest
 
 from testkit.dev import SSN, until
 
-from .servers import PASSWORD, approve, connect, connect_directly_as, direct, login_error, url_of, wait_until_classified
+from .servers import account_of, approve, connect, connect_directly_as, direct, harden, harden_as_operator, login_error, turn_on_accounts, url_of, wait_until_classified
 from .test_clients import PROGRAMS, python_drivers
 from .wire import Connection
 
@@ -17,31 +17,15 @@ def dev(server):
     with Connection(server.url) as app:
         app.rows("CREATE TABLE people (id int PRIMARY KEY, ssn varchar(11), nickname varchar(40), visits int)")
         app.rows("INSERT INTO people VALUES " + ", ".join(f"({n}, '113-17-{1000 + n}', 'plum-{n}', {n})" for n in range(26)))
-    with Connection(server.root_url) as root:
-        root.rows(f"CREATE USER operator IDENTIFIED BY '{PASSWORD}'")
-        root.rows("GRANT ALL ON *.* TO operator WITH GRANT OPTION")
+    server.create_operator()
     dev = server.dev.start("--database-url", server.url)
     wait_until_classified(dev, "app", "app.people.ssn")
     dev.writ("databases", "classify", "app", "app.people.nickname", "--set", "pii.name", "--reason", "test", token="ADMIN")
     assert account_of(dev, "DEVELOPER") == "app", "control: a database has no limited accounts at first"
     assert "uses no roles" in harden(dev, "--check", check=False).stderr
     assert "--admin-username" in harden(dev, "--apply", check=False).stderr
-    apply(dev)
+    turn_on_accounts(dev)
     return dev
-
-
-def harden(dev, *options, **more):
-    return dev.writ("databases", "harden", "app", *options, token="ADMIN", **more)
-
-
-def apply(dev, *options, **more):
-    options = [*options, "--admin-username", "operator", "--admin-password-variable", "WRIT_CREDENTIAL_ADMIN"]
-    return harden(dev, "--apply", *options, env={"WRIT_CREDENTIAL_ADMIN": PASSWORD}, **more)
-
-
-def account_of(dev, who):
-    with connect(dev, who) as session:
-        return session.value("SELECT CURRENT_USER()").split("@")[0]
 
 
 def test_each_session_gets_the_account_that_its_principal_needs(dev):
@@ -65,7 +49,7 @@ def test_an_account_with_too_many_privileges_is_not_used(dev, server):
     assert "has FILE on *.*" in str(login_error(url_of(dev, "DEVELOPER")))
     assert "FILE" in harden(dev, "--check", check=False).stdout
     assert "app_writer, *.*: has FILE" in dev.writ("doctor", token="ADMIN", check=False).stdout
-    apply(dev)
+    harden_as_operator(dev)
     assert login_error(url_of(dev, "DEVELOPER")) is None
 
 
@@ -75,11 +59,11 @@ def test_an_account_has_no_privilege_that_the_main_login_lacks(dev, server):
         root.rows("REVOKE UPDATE ON app.* FROM app")
         root.rows("GRANT UPDATE (nickname) ON app.people TO app")
     try:
-        assert "has UPDATE, which the main login lacks" in harden(dev, "--check", check=False).stdout
+        assert "has UPDATE, which it should not have" in harden(dev, "--check", check=False).stdout
         with connect_directly_as(dev, "app_writer") as writer:
             assert not writer.query(update).error, "control"
 
-        assert "the right privileges" in apply(dev).stdout
+        assert "the right privileges" in harden_as_operator(dev).stdout
         with connect_directly_as(dev, "app_writer") as writer:
             assert writer.query(update).error.number == 1143
             assert not writer.query("UPDATE people SET nickname = 'plum-3' WHERE id = 3").error
@@ -87,7 +71,7 @@ def test_an_account_has_no_privilege_that_the_main_login_lacks(dev, server):
         with Connection(server.root_url) as root:
             root.rows("GRANT UPDATE ON app.* TO app")
             root.rows("REVOKE UPDATE (nickname) ON app.people FROM app")
-        apply(dev)
+        harden_as_operator(dev)
 
 
 def test_a_reader_gets_null_for_a_redacted_number_and_a_developer_a_constant(dev):
@@ -108,9 +92,9 @@ def test_an_account_with_another_password_is_reset_only_on_request(dev, server):
     with Connection(server.root_url) as root:
         root.rows("ALTER USER app_writer IDENTIFIED BY 'of-another-application'")
     assert "harden app --apply" in str(login_error(url_of(dev, "DEVELOPER")))
-    assert "--take-over" in apply(dev, check=False).stderr
+    assert "--take-over" in harden_as_operator(dev, check=False).stderr
     assert login_error(url_of(dev, "DEVELOPER")) is not None
-    apply(dev, "--take-over")
+    harden_as_operator(dev, "--take-over")
     assert account_of(dev, "DEVELOPER") == "app_writer"
 
 

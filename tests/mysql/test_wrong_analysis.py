@@ -1,13 +1,14 @@
 """Independent checks stop what the analysis gets wrong.
 
-A special build calls every write a one-row change of a harmless table, and drops the masks of a marked statement.
+A special build calls every write a one-row change of a harmless table, and drops the masks of a marked statement,
+before or after the rewrite is checked.
 """
 
 import pytest
 
 from monitoring.helpers import wait_for_alert
 from testkit import tools
-from testkit.dev import SSN
+from testkit.dev import SSN, until
 
 from .servers import install_mariadb
 
@@ -45,3 +46,26 @@ def test_a_rewrite_without_its_masks_is_refused_and_raises_an_alert(dev, shop):
     refused = session.run(f"{query} /* drop the rewrite */")
     assert "rewrite-check" in refused.error and not SSN.search(str(refused))
     wait_for_alert(dev, "rewrite-check-failed", seconds=120)
+
+
+@pytest.mark.parametrize("shop", ["mysql"], indirect=True)
+def test_the_server_keeps_card_numbers_from_an_edge_that_forwards_statements_unchanged(dev, shop):
+    """`masking/test_roles_alone.py` does the same for PostgreSQL."""
+    def select(who, column):
+        session = shop.connect(who)
+        return session.run(f"SELECT {column} FROM customers WHERE id = 1 /* forward unchanged */")
+
+    def assert_denied(who, column):
+        assert "denied" in select(who, column).error, (who, column)
+
+    for who in "DEVELOPER", "ANALYST", "AGENT":
+        assert select(who, "id").ok() == [("1",)]
+        assert_denied(who, "card_number")
+        assert_denied(who, "ssn")
+
+    dev.writ("identities", "groups", "user:dana", "developers", "pii-readers", token="ADMIN")
+    try:
+        until("the extended role", lambda: SSN.search(str(select("DEVELOPER", "ssn").rows)))
+        assert_denied("DEVELOPER", "card_number")
+    finally:
+        dev.writ("identities", "groups", "user:dana", "developers", token="ADMIN")

@@ -41,7 +41,7 @@ def role_password(url, role):
     """Returns the password that an edge derives for a limited role, from the main login's URL."""
     main = urllib.parse.urlsplit(url)
     purpose = f"writ role password 1\0{main.hostname}\0{main.port}\0{role}"
-    return hmac.digest(urllib.parse.unquote(main.password).encode(), purpose.encode(), "sha256").hex()
+    return hmac.digest(urllib.parse.unquote(main.password).encode(), purpose.encode(), "sha256").hex() + "-Aa1"
 
 
 def until(what, condition, seconds=PATIENCE_SECONDS, interval=0.02, ignore=()):

@@ -133,9 +133,17 @@ async fn change_entry(
 pub(crate) fn announce_roles(database: &Database) -> Option<String> {
     let settings = database.limited_roles.as_deref()?;
     let [restricted, writer] = LoginKind::LIMITED.map(|kind| settings.base_role_name(kind));
-    Some(format!(
+    let mut text = format!(
         "creates the roles {restricted} and {writer} on the server, and others that policy needs"
-    ))
+    );
+
+    if database.engine.properties().needs_grant_option {
+        text += &format!(
+            "; gives {} GRANT OPTION on its own databases, to keep their grants current",
+            database.username
+        );
+    }
+    Some(text)
 }
 
 /// Sets up the roles of an entry that an edge already serves, and prints the result as notes.

@@ -100,7 +100,7 @@ async fn check_roles(
     let roles = ask_edge(settings, &name, Some(edge), &request).await??;
     if !roles.main_login_problems.is_empty() {
         let fix = format!(
-            "Give {} all privileges on your own databases, and none on the server.",
+            "Give {} all privileges on your own databases WITH GRANT OPTION, and none on the server.",
             database.username
         );
         report.warn(ROLE_CHECK, describe_problems(&name, &roles.main_login_problems), fix);
@@ -136,13 +136,6 @@ fn describe_problems(database: &str, problems: &[RoleProblem]) -> String {
 /// Says which masks the server enforces besides the edge.
 fn describe_barriers(database: &str, engine: DatabaseEngine, roles: &RoleReport) -> String {
     let engine = engine.properties();
-    if !engine.has_column_privileges {
-        return format!(
-            "{database}: only the edge enforces masks, and {} refuses DDL to sessions that have them",
-            engine.label
-        );
-    }
-
     let mut exceptions = BTreeSet::from(["sessions on the main login".to_owned()]);
     for role in roles.roles.iter().filter(|role| !role.reads_masked.is_empty()) {
         exceptions.insert(format!("{} ({})", role.reads_masked, role.needed_by));

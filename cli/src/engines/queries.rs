@@ -1,6 +1,7 @@
 //! The queries that commands send to an edge in an engine's protocol, and that the edge answers itself.
 
 use writ_decision::simulation::CatalogSnapshot;
+use writ_model::config::{DatabaseEngine, LoginKind};
 
 use crate::failure::Result;
 use crate::settings::ClientSettings;
@@ -40,4 +41,19 @@ pub(crate) struct SessionLogin {
     pub(crate) role: String,
     /// A description of what protects masked columns.
     pub(crate) barrier: String,
+}
+
+impl SessionLogin {
+    /// Describes a login of this `kind`. `reads_masked` has the masked columns that the role can read.
+    pub(crate) fn new(engine: DatabaseEngine, kind: &str, role: &str, reads_masked: &str) -> Self {
+        let both = format!("{kind}: the edge and {} both enforce masks", engine.properties().label);
+        let barrier = if kind == LoginKind::Main.as_str() {
+            format!("{kind}: only the edge enforces masks")
+        } else if reads_masked.is_empty() {
+            both
+        } else {
+            format!("{both}, except that the role reads {reads_masked}")
+        };
+        Self { role: role.to_owned(), barrier }
+    }
 }

@@ -33,3 +33,11 @@ pub fn drop_rewrite_in_test_build(text: &str, rewritten: &mut Option<String>) {
         *rewritten = None;
     }
 }
+
+/// Returns true if a MySQL statement asks to reach the server as it was written, after all of the edge's checks. Always returns
+/// false outside that test's build.
+#[inline]
+#[must_use]
+pub fn forwards_unchanged_in_test_build(text: &[u8]) -> bool {
+    cfg!(feature = "test-wrong-analysis") && text.ends_with(b"/* forward unchanged */")
+}

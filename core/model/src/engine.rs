@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::MaskKind;
 use crate::facts::MYSQL_BUILT_IN_SCHEMA;
 
 /// The product that a database runs on, which determines its protocol and its SQL.
@@ -52,8 +53,12 @@ pub struct EngineProperties {
     pub has_session_labels: bool,
     /// True if a principal's groups can select a database role.
     pub has_role_mapping: bool,
-    /// True if the server itself keeps the limited logins from reading masked columns (E9).
-    pub has_column_privileges: bool,
+    /// Returns true if Writ computes a mask of this kind from the real value. Any other kind gives a constant.
+    pub computes_mask: fn(&MaskKind) -> bool,
+    /// True if an equality filter can use the real value of a masked column, where policy permits `Match`.
+    pub has_match_filters: bool,
+    /// True if tables have no owner, so that the main login needs `GRANT OPTION` to keep the roles' grants current.
+    pub needs_grant_option: bool,
     /// True if the edge can run a held statement and roll it back, to measure it.
     pub has_dry_runs: bool,
     /// True if policy gets the planner's estimate as `context.rows_expected`.
@@ -88,7 +93,9 @@ const POSTGRESQL: EngineProperties = EngineProperties {
     has_pooling: true,
     has_session_labels: true,
     has_role_mapping: true,
-    has_column_privileges: true,
+    computes_mask: |kind| !matches!(kind, MaskKind::Redact | MaskKind::Null),
+    has_match_filters: true,
+    needs_grant_option: false,
     has_dry_runs: true,
     has_policy_row_estimates: true,
     has_session_census: true,
@@ -133,7 +140,9 @@ const MYSQL: EngineProperties = EngineProperties {
     has_pooling: false,
     has_session_labels: false,
     has_role_mapping: false,
-    has_column_privileges: false,
+    computes_mask: |kind| matches!(kind, MaskKind::Partial(_)),
+    has_match_filters: false,
+    needs_grant_option: true,
     has_dry_runs: false,
     has_policy_row_estimates: false,
     has_session_census: false,

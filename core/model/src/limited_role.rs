@@ -59,9 +59,8 @@ impl RoleSettings {
     /// Returns the longest prefix that the engine's role names have room for, in bytes.
     #[must_use]
     pub fn prefix_bytes_max(engine: DatabaseEngine) -> usize {
-        let engine = engine.properties();
-        let digest_bytes = if engine.has_column_privileges { 1 + ROLE_DIGEST_DIGITS } else { 0 };
-        engine.role_name_bytes_max - LoginKind::Restricted.name_suffix().len() - digest_bytes
+        let suffix_bytes = LoginKind::Restricted.name_suffix().len() + 1 + ROLE_DIGEST_DIGITS;
+        engine.properties().role_name_bytes_max - suffix_bytes
     }
 
     /// Returns true if a character may be in a prefix. Such a name needs no escaping in SQL.
@@ -134,7 +133,7 @@ mod tests {
         assert_eq!(prefix("Orders-EU.2", DatabaseEngine::Postgresql), "orders_eu_2");
         assert_eq!(prefix("pg-main", DatabaseEngine::Postgresql), "writ_pg_main");
         assert_eq!(prefix(&"é".repeat(60), DatabaseEngine::Postgresql).len(), 43);
-        assert_eq!(prefix(&"a".repeat(60), DatabaseEngine::Mysql).len(), 21);
+        assert_eq!(prefix(&"a".repeat(60), DatabaseEngine::Mysql).len(), 12);
     }
 
     #[test]

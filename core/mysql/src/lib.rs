@@ -69,7 +69,7 @@ pub struct KillStatement {
 pub enum EdgeCall {
     /// Returns the server's definitions.
     CatalogSnapshot,
-    /// Returns the kind and the name of the session's account.
+    /// Returns the kind and the name of the session's account, and the masked columns that it reads.
     SessionLogin,
 }
 
@@ -118,8 +118,10 @@ pub struct SessionEffects {
     pub shows_messages: bool,
     /// The request, if it is a `KILL`.
     pub kill: Option<KillStatement>,
-    /// True for `SHOW TRIGGERS` and `SHOW CREATE TRIGGER`.
-    pub shows_triggers: bool,
+    /// True for a `DESCRIBE` or a `SHOW` that evaluates no expression.
+    pub is_description: bool,
+    /// True if it shows definitions that a limited account may not see, such as triggers.
+    pub describes_on_main_login: bool,
     /// The call, if the edge answers it.
     pub call: Option<EdgeCall>,
     /// True after `LOCK TABLES`, and false after `UNLOCK TABLES`.

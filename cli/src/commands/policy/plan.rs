@@ -51,12 +51,10 @@ async fn find_missing_roles(
     let request =
         RoleRequest { proposed_policy: Some(files.to_vec()), ..RoleRequest::new(RoleAction::Plan) };
 
-    // Only administrators see a database's prefix. An engine without column privileges has the same roles under any policy.
+    // Only administrators see a database's prefix.
     let mut warnings = Vec::new();
     for entry in reply.into_inner().databases {
-        if entry.role_prefix.is_empty()
-            || !client::engine_of(&entry)?.properties().has_column_privileges
-        {
+        if entry.role_prefix.is_empty() {
             continue;
         }
 

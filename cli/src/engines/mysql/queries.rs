@@ -2,7 +2,7 @@
 
 use writ_decision::simulation::CatalogSnapshot;
 use writ_edge_mysql::EdgeCall;
-use writ_model::config::LoginKind;
+use writ_model::config::DatabaseEngine;
 
 use super::MysqlEngine;
 use super::connect::call_edge;
@@ -30,13 +30,9 @@ impl EdgeQueries for MysqlEngine {
         settings: &ClientSettings,
         database: &str,
     ) -> Result<SessionLogin> {
-        let (kind, role): (String, String) =
+        let [kind, role, reads_masked]: [String; 3] =
             call_edge(settings, database, None, EdgeCall::SessionLogin).await?;
-
-        let of_server =
-            if kind == LoginKind::Main.as_str() { "" } else { ", and the server refuses DDL" };
-        let barrier = format!("{kind}: only the edge enforces masks{of_server}");
-        Ok(SessionLogin { role, barrier })
+        Ok(SessionLogin::new(DatabaseEngine::Mysql, &kind, &role, &reads_masked))
     }
 
     async fn propose_template(

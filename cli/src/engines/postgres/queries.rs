@@ -3,7 +3,7 @@
 use tokio_postgres::Client;
 use writ_decision::simulation::{CATALOG_SNAPSHOT_QUERY, CatalogSnapshot};
 use writ_model::approval::template::{PROPOSAL_SQL_PREFIX, PROPOSAL_SQL_SUFFIX};
-use writ_model::config::LoginKind;
+use writ_model::config::DatabaseEngine;
 use writ_node::peer::PeerRole;
 
 use super::PostgresEngine;
@@ -56,15 +56,7 @@ impl EdgeQueries for PostgresEngine {
         let rows = pg_client::query_rows(&session, "SELECT * FROM writ.session_login()").await?;
 
         let column = |index| rows.first().and_then(|row| row.get(index)).unwrap_or_default();
-        let kind = column(0);
-        let barrier = match (kind == LoginKind::Main.as_str(), column(2)) {
-            (true, _) => format!("{kind}: only the edge enforces masks"),
-            (false, "") => format!("{kind}: the edge and PostgreSQL both enforce masks"),
-            (false, reads_masked) => format!(
-                "{kind}: the edge and PostgreSQL both enforce masks, except that the role reads {reads_masked}"
-            ),
-        };
-        Ok(SessionLogin { role: column(1).to_owned(), barrier })
+        Ok(SessionLogin::new(DatabaseEngine::Postgresql, column(0), column(1), column(2)))
     }
 
     async fn propose_template(

@@ -35,16 +35,6 @@ impl ColumnUse {
     /// The use of a column that the role must not read.
     const NONE: Self = Self { mask: Some(MaskKind::Redact), may_match: false };
 
-    fn under_masks(masks: &ColumnMasks, column: &ColumnRef) -> Self {
-        let of_relation = masks.masks_of_relation(&column.schema, &column.relation);
-        let mask = match of_relation.and_then(|masks| masks.get(&column.column)) {
-            None => None,
-            Some(ColumnMask { kind: MaskKind::Null, .. }) => Some(MaskKind::Redact),
-            Some(mask) => Some(mask.kind.clone()),
-        };
-        Self { mask, may_match: masks.may_match_real_values(column) }
-    }
-
     /// Returns the use of a column that has the tags of both uses, as policy combines them.
     fn combine(self, other: Self) -> Self {
         match (self.mask.clone(), other.mask.clone()) {
@@ -95,7 +85,7 @@ impl MaskEvaluator<'_> {
     /// Returns the access that a session with these `masks` needs. Fails if a rule cannot be evaluated (C5).
     pub fn access_for_session(&self, masks: &ColumnMasks) -> Result<ColumnAccess, Denial> {
         // Most sessions read no sensitive column, and need no further questions.
-        let is_unused = |column| ColumnUse::under_masks(masks, column) == ColumnUse::NONE;
+        let is_unused = |column| self.use_under_masks(masks, column) == ColumnUse::NONE;
         if self.policies.masks_depend_only_on_tags()
             && tags_by_column(self.sensitive).into_keys().all(is_unused)
         {
@@ -125,13 +115,26 @@ impl MaskEvaluator<'_> {
 
         // A rule can single out columns in other ways. The session's real masks have the last word.
         for (column, column_tags) in columns {
-            let real_use = ColumnUse::under_masks(masks, column);
+            let real_use = self.use_under_masks(masks, column);
             if access.use_of(column, &column_tags) != real_use {
                 let uses = column_tags.into_iter().map(|tag| (tag.clone(), real_use.clone()));
                 access.0.insert(path_of(column), uses.collect());
             }
         }
         Ok(access)
+    }
+
+    /// Returns what a session with these `masks` needs a column for, on the database's engine.
+    fn use_under_masks(&self, masks: &ColumnMasks, column: &ColumnRef) -> ColumnUse {
+        let engine = self.subject.database.engine.properties();
+        let of_relation = masks.masks_of_relation(&column.schema, &column.relation);
+        let mask = match of_relation.and_then(|masks| masks.get(&column.column)) {
+            None => None,
+            Some(mask) if (engine.computes_mask)(&mask.kind) => Some(mask.kind.clone()),
+            Some(_) => Some(MaskKind::Redact),
+        };
+        let may_match = engine.has_match_filters && masks.may_match_real_values(column);
+        ColumnUse { mask, may_match }
     }
 
     /// Returns the database, and those of its schemas and tables whose masks a rule may set by name.
@@ -164,7 +167,7 @@ impl MaskEvaluator<'_> {
         let masks = self.policies.masks(&self.subject, self.context, &probes)?;
         let mut uses = TagUses::new();
         for ColumnSensitivity { column, tag } in probes {
-            let column_use = ColumnUse::under_masks(&masks, &column);
+            let column_use = self.use_under_masks(&masks, &column);
             if column_use != ColumnUse::NONE {
                 uses.insert(tag, column_use);
             }

@@ -164,6 +164,9 @@ impl MysqlRequest<'_> {
         }
 
         writ_decision::wrong_analysis::falsify_in_test_build(&mut analysis.facts);
+        if writ_decision::wrong_analysis::forwards_unchanged_in_test_build(text) {
+            analysis.masked_sql = None;
+        }
         self.policy.context.channel.amend_facts(&mut analysis.facts);
         self.make_calls_approvable(text, &mut analysis.facts);
         analysis

@@ -108,7 +108,7 @@ pub fn replace_plausible_constants(masks: &mut ColumnMasks, catalog: &MysqlCatal
 }
 
 /// Returns true if the mask is the same for every row.
-pub(super) fn is_constant(column: &TableColumn, mask: &ColumnMask) -> bool {
+pub(crate) fn is_constant(column: &TableColumn, mask: &ColumnMask) -> bool {
     visible_part(column, mask).is_none()
 }
 

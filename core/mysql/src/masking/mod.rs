@@ -14,6 +14,7 @@ use std::ops::Range;
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnMasks, OpaqueReason};
 
+pub(crate) use self::expressions::is_constant as is_constant_mask;
 pub use self::expressions::replace_plausible_constants;
 use crate::StatementAnalysis;
 use crate::analyzer::{IndirectUse, StatementAnalyzer, UsedTable};

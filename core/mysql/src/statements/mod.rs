@@ -213,6 +213,7 @@ impl StatementAnalyzer<'_> {
             if has_options || !is_table_description(tokens) {
                 return Err(unsupported(tokens, 1));
             }
+            self.session.is_description = true;
             return Ok(());
         }
 

@@ -272,7 +272,8 @@ impl StatementAnalyzer<'_> {
         // limited one. It does so only if the listing has no filter.
         let is_about_triggers =
             subject == "triggers" || tokens.has_keywords(subject_at, &["create", "trigger"]);
-        self.session.shows_triggers = is_about_triggers && where_at.is_none();
+        self.session.is_description = where_at.is_none();
+        self.session.describes_on_main_login = is_about_triggers && self.session.is_description;
 
         // The filter can call functions, so it is analyzed like any other expression.
         self.read_expressions(StatementKind::Select, filter_start);

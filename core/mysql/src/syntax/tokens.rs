@@ -11,7 +11,7 @@ pub fn quote_name(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-pub(super) fn unquote_name(written: &str) -> Cow<'_, str> {
+pub(crate) fn unquote_name(written: &str) -> Cow<'_, str> {
     match written.strip_prefix('`').and_then(|it| it.strip_suffix('`')) {
         Some(inner) if inner.contains('`') => inner.replace("``", "`").into(),
         Some(inner) => inner.into(),

@@ -15,7 +15,10 @@ fn rows(text: &str) -> Vec<TextRow> {
     text.split(';').filter(|it| !it.is_empty()).map(row).collect()
 }
 
-static CATALOG: LazyLock<MysqlCatalog> = LazyLock::new(|| {
+static CATALOG: LazyLock<MysqlCatalog> = LazyLock::new(shop_catalog);
+
+/// Returns the catalog of the database `shop`.
+pub(crate) fn shop_catalog() -> MysqlCatalog {
     let definitions = [
         "people|BASE TABLE|InnoDB; orders|BASE TABLE|InnoDB; lines|BASE TABLE|InnoDB; log|BASE TABLE|MyISAM; codes|VIEW|",
         "people|id|int|NO||; people|tier|varchar(9)|NO||; people|ssn|varchar(11)|YES||; orders|id|int|NO||; orders|code|varchar(9)|NO||;
@@ -31,7 +34,7 @@ static CATALOG: LazyLock<MysqlCatalog> = LazyLock::new(|| {
     ];
     let server = vec!["10.11.6-MariaDB".to_owned(), "0".to_owned()];
     MysqlCatalog::from_rows(&server, &definitions.map(rows), &[], None).expect("a catalog")
-});
+}
 
 /// Analyzes a statement in the database `shop`. With `is_masked`, the column `people.ssn` is redacted.
 pub(crate) fn analyze_in_shop(sql: &[u8], is_masked: bool) -> StatementAnalysis {

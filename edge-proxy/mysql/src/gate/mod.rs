@@ -8,6 +8,7 @@ pub mod state;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+use writ_decision::limited_roles::{ColumnAccess, LimitedRole, MaskEvaluator};
 use writ_decision::missing_features::MISSING_FEATURE_HINT;
 use writ_decision::{VisibleColumn, builtin_denial, tags_read_by_statement, visible_columns};
 use writ_enforcement::cache::{DECISION_OVERHEAD_BYTES, DecisionCache};
@@ -17,7 +18,6 @@ use writ_enforcement::{
     Authorization, AuthorizationError, ConnectingClient, DecisionVersion, EngineDecision,
     EngineGate, SessionInputs, TouchedColumn, WriteReview,
 };
-use writ_model::config::LoginKind;
 use writ_model::digest::{DigestBuilder, UnorderedDigest};
 use writ_model::facts::WriteExtent;
 use writ_model::facts::measurement::WriteMeasurement;
@@ -28,6 +28,7 @@ use writ_model::{
     SessionChannel, StatementFacts, StatementKind, Timestamp, Verdict,
 };
 use writ_mysql::decision::{MysqlOutcome, MysqlRequest, reads_masked_column};
+use writ_mysql::hardening::adapt_to_column_grants;
 use writ_mysql::{NameScope, StatementAnalysis};
 use writ_policy::RequestContext;
 use writ_policy::session::PolicyContext;
@@ -44,26 +45,39 @@ pub struct MysqlGate {
     masks: ColumnMasks,
     /// The indexed columns under these masks, if the principal's results are indexed.
     disclosures: OnceLock<Option<Box<DisclosureScope>>>,
-    /// The account that the session connects with (E9).
-    login: LoginKind,
+    /// The sensitive columns that a limited account must read for these masks.
+    access: ColumnAccess,
+    /// The account that the session connects with, or `None` for the main login (E9).
+    role: Option<Arc<LimitedRole>>,
     /// The limit on the wait for a lock, as of the login.
     pub(crate) lock_timeout: Option<DurationMs>,
     decisions: DecisionCache<(Arc<Decision>, FactDetails)>,
 }
 
+/// Returns the session's masks, and the sensitive columns that a limited account must read for them.
 fn evaluate_masks(
     inputs: &SessionInputs<MysqlDatabaseState>,
     now: Timestamp,
-) -> Result<ColumnMasks, Denial> {
+) -> Result<(ColumnMasks, ColumnAccess), Denial> {
     let state = inputs.state();
-    let context = inputs.authorization().request_context(now);
+    let evaluator = MaskEvaluator {
+        policies: &state.policies,
+        files: &state.config.policies,
+        subject: inputs.subject(),
+        context: &inputs.authorization().request_context(now),
+        sensitive: state.tables.sensitive.list(),
+    };
     let mut masks =
-        state.policies.masks(&inputs.subject(), &context, state.tables.sensitive.list())?;
+        state.policies.masks(&evaluator.subject, evaluator.context, evaluator.sensitive)?;
 
+    let access = match state.database.limited_roles {
+        Some(_) => evaluator.access_for_session(&masks)?,
+        None => ColumnAccess::default(),
+    };
     if inputs.authorization().prefers_null_masks() {
         writ_mysql::replace_plausible_constants(&mut masks, &state.tables.catalog);
     }
-    Ok(masks)
+    Ok((masks, access))
 }
 
 impl EngineGate for MysqlGate {
@@ -84,7 +98,7 @@ impl EngineGate for MysqlGate {
     }
 
     fn reset_decisions(&mut self, now: Timestamp) -> Result<(), AuthorizationError> {
-        self.masks = evaluate_masks(&self.inputs, now)
+        (self.masks, self.access) = evaluate_masks(&self.inputs, now)
             .map_err(|denial| AuthorizationError::Denied(denial.reason))?;
         self.decisions.clear();
         self.disclosures.take();
@@ -92,11 +106,16 @@ impl EngineGate for MysqlGate {
     }
 
     fn check_login(&self, now: Timestamp) -> Result<(), AuthorizationError> {
-        if self.login == LoginKind::Main && self.least_privileged_login(now) != LoginKind::Main {
-            let reason = "your access has changed, and this session's database account has too many privileges for it";
-            return Err(AuthorizationError::LoginChanged(reason.to_owned()));
-        }
-        Ok(())
+        let reason = match &self.role {
+            None if self.least_privileged_role(now).is_some() => {
+                "your access has changed, and this session's database account has too many privileges for it"
+            }
+            Some(role) if role.access != self.access => {
+                "your access has changed, so your sessions now use another database account"
+            }
+            None | Some(_) => return Ok(()),
+        };
+        Err(AuthorizationError::LoginChanged(reason.to_owned()))
     }
 }
 
@@ -119,19 +138,20 @@ impl MysqlGate {
         }
 
         // Determine which columns are hidden from this user.
-        let masks = evaluate_masks(&inputs, now)?;
+        let (masks, access) = evaluate_masks(&inputs, now)?;
         let mut gate = Self {
             inputs,
             masks,
             disclosures: OnceLock::new(),
-            login: LoginKind::Main,
+            access,
+            role: None,
             lock_timeout: terms.lock_timeout,
             decisions: DecisionCache::new(CACHE_BYTES_MAX, Arc::default()),
         };
 
-        // Choosing the database account needs a complete gate, so `LoginKind::Main` above is only
+        // Choosing the database account needs a complete gate, so the `None` above is only
         // provisional.
-        gate.login = gate.least_privileged_login(now);
+        gate.role = gate.least_privileged_role(now).map(Arc::new);
         Ok((gate, terms))
     }
 
@@ -219,6 +239,11 @@ impl MysqlGate {
         // temporary, so the client gets a SQLSTATE that says so.
         if self.stale_refusal(&outcome.analysis.facts).is_some() {
             outcome.sqlstate = sqlstate::UNAVAILABLE;
+        }
+
+        if self.role.is_some() {
+            let catalog = &self.state().tables.catalog;
+            adapt_to_column_grants(&mut outcome.analysis, catalog, names, &self.masks);
         }
 
         let scope = self.disclosure_scope();

@@ -96,6 +96,10 @@ pub trait MysqlStateSource: InputSource {
     fn latest_state(&self) -> Option<Arc<MysqlDatabaseState>>;
     /// Returns the relation of the catalog to this edge's DDL.
     fn ddl_progress(&self) -> DdlProgress;
+    /// Returns true if the edge has not tried to update a limited account's grants since the state changed.
+    fn has_outdated_grants(&self, account: &str) -> bool;
+    /// Returns true if a limited account can read a masked column of the table with this ID.
+    fn exposes_table(&self, account: &str, oid: u32) -> bool;
     /// Returns the detector for sensitive values in results.
     fn value_detector(&self) -> &dyn ValueDetector;
 }

@@ -249,6 +249,10 @@ impl MysqlSession {
             return Some(DiagnosticMessage::error(NEEDS_PREPARE, reason, "prepare it again"));
         }
 
+        if let Some(error) = self.gate.exposed_table_refusal(decision) {
+            return Some(error);
+        }
+
         // Statements that do not run on the session's own connection have further restrictions.
         find_routing_obstacle(&self.server, &self.gate, request, decision)
     }
@@ -356,10 +360,10 @@ fn find_routing_obstacle(
     }
 
     // The separate connection has none of this session's locks, variables or earlier results, so a
-    // statement that depends on them would misbehave there. Listing triggers is exempt.
+    // statement that depends on them would misbehave there. Showing definitions is exempt.
     let needs_session_state =
         server.has_table_locks || effects.uses_variables || effects.reads_earlier_values;
-    if uses_main_login && !effects.shows_triggers && needs_session_state {
+    if uses_main_login && !effects.describes_on_main_login && needs_session_state {
         let reason = "this statement runs on a separate connection, which lacks this session's table locks, variables and temporary tables";
         let hint =
             "run UNLOCK TABLES first, and write values into the statement; or use `writ migrate`";
@@ -571,11 +575,13 @@ fn request_kind(form: &RequestForm) -> RequestKind {
     }
 }
 
-/// Returns true if the statement names an unknown table, or the catalog lacks recent DDL.
+/// Returns true if the statement names an unknown table, the catalog lacks recent DDL, or the account's grants lack
+/// recent changes of the catalog. A reload also updates those grants.
 fn may_need_newer_catalog(gate: &MysqlGate, decision: &MysqlDecision) -> bool {
     let mut reasons = decision.facts.opaque.iter();
     reasons.any(|reason| matches!(reason, OpaqueReason::UnknownRelation(_)))
         || gate.source().ddl_progress() == DdlProgress::Unread
+        || gate.has_outdated_grants()
 }
 
 fn may_make_call(actor: &writ_model::Actor, call: EdgeCall) -> bool {

@@ -233,10 +233,10 @@ impl MysqlSession {
         }
 
         // A statement that needs more privileges runs on a separate connection, under the "main
-        // login". Except for showing triggers, such a statement would implicitly commit the open
+        // login". Unless it only shows definitions, such a statement would implicitly commit the open
         // transaction. It cannot do that from another connection, so the edge commits first.
         if self.gate.moves_to_main_login(decision) {
-            if !decision.session.shows_triggers {
+            if !decision.session.describes_on_main_login {
                 exchange.steps.push_back(ExchangeStep::Commit);
             }
             exchange.steps.push_back(ExchangeStep::UseMainLogin);

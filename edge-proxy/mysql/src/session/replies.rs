@@ -265,6 +265,12 @@ impl MysqlSession {
 
         // Sensitive values are removed before anything else reads the packet.
         self.server.hide_server_message(&run.decision, part, &mut payload)?;
+        if matches!(part, ReplyPart::Error)
+            && let Some(explained) = self.gate.explain_missing_grant(&payload)
+        {
+            payload = Cow::Owned(explained);
+        }
+
         let detector = self.gate.source().value_detector();
         if let Some(screen) = &mut exchange.screen {
             let screened_count = screen.screen_packet(part, &mut payload, detector)?;

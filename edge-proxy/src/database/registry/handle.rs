@@ -1,6 +1,7 @@
 //! The part of a served database that is the same for every engine.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -11,8 +12,8 @@ use writ_decision::limited_roles::AdministratorLogin;
 use writ_enforcement::screening::ValueDetector;
 use writ_enforcement::usage::ledger::UsageLedger;
 use writ_enforcement::{ApprovedTemplate, InputSource};
-use writ_model::Timestamp;
 use writ_model::config::{Database, EdgeConfig};
+use writ_model::{DurationMs, Timestamp};
 use writ_node::LastContact;
 
 use super::{AppliedConfig, DatabaseSetup};
@@ -20,6 +21,11 @@ use crate::database::ddl_tracker::DdlTracker;
 use crate::database::role_setup::DatabaseLogin;
 use crate::database::{DatabaseView, DatabaseWatch};
 use crate::upstream::{ConnectTarget, CredentialSources};
+
+/// The time without the control plane after which the edge's classifications may be outdated.
+const CONFIG_STALE_AFTER: DurationMs = DurationMs::from_seconds(30);
+/// The time that a set-up of roles waits for a new database's columns to be classified.
+const CLASSIFICATION_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A database that this edge serves, with its logins and its catalog watcher.
 pub struct DatabaseHandle {
@@ -37,6 +43,8 @@ pub struct DatabaseHandle {
     /// The inputs of the current state. The lock also serializes rebuilds.
     pub(super) state_inputs: Mutex<Option<(Arc<EdgeConfig>, Arc<DatabaseView>)>>,
     pub(super) ready: watch::Sender<bool>,
+    /// Held while the roles of a policy are planned.
+    pub(in crate::database) role_planning_lock: Arc<tokio::sync::Mutex<()>>,
     tasks: Mutex<Vec<AbortOnDropHandle<()>>>,
 }
 
@@ -58,6 +66,7 @@ impl DatabaseHandle {
             detector: Arc::clone(&registry.detector),
             state_inputs: Mutex::new(None),
             ready: watch::channel(false).0,
+            role_planning_lock: Arc::default(),
             tasks: Mutex::default(),
         }
     }
@@ -99,6 +108,20 @@ impl DatabaseHandle {
     /// Returns true if sessions with masks use limited roles.
     pub(crate) fn has_limited_roles(&self) -> bool {
         self.database.limited_roles.is_some()
+    }
+
+    /// Returns false if the edge has been without the control plane for so long that its policy may be outdated.
+    pub(crate) fn has_current_config(&self) -> bool {
+        // The catalog was confirmed on the same clock, at most a few seconds ago.
+        let now = self.catalog_as_of();
+        now.since(self.last_contact_at(now)) <= CONFIG_STALE_AFTER
+    }
+
+    /// Waits until every table has been sampled. Returns false on timeout.
+    pub(crate) async fn wait_until_classified(&self) -> bool {
+        let mut views = self.watch.subscribe_to_catalog_view();
+        let classified = views.wait_for(|view| view.as_ref().is_some_and(|it| it.is_classified));
+        matches!(tokio::time::timeout(CLASSIFICATION_WAIT_MAX, classified).await, Ok(Ok(_)))
     }
 
     /// Returns the watcher of the database's catalog and server.

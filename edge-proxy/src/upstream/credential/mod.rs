@@ -323,13 +323,15 @@ pub(crate) async fn read_password(
     Ok(read_stored_credential(target, true).await?.password)
 }
 
-/// Returns the password for `purpose`, as hexadecimal digits. It reveals nothing about `secret` or about other passwords.
+/// Returns the password for `purpose`. It reveals nothing about `secret` or about other passwords.
 fn derive_password(secret: &Secret<String>, purpose: &str) -> Result<String, ConnectError> {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret.expose().as_bytes())
         .map_err(|error| ConnectError::Protocol(error.to_string()))?;
     mac.update(b"writ role password 1\0");
     mac.update(purpose.as_bytes());
-    Ok(hex::encode(mac.finalize().into_bytes()))
+
+    // A server's password policy can demand a character of each class.
+    Ok(format!("{}-Aa1", hex::encode(mac.finalize().into_bytes())))
 }
 
 /// Returns the target's login.

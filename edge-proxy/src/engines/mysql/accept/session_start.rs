@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use writ_audit::SessionProfile;
+use writ_decision::limited_roles::LimitedRole;
 use writ_edge_mysql::accounts::{AccountGrants, GRANTS_QUERY};
 use writ_edge_mysql::settings::{READ_ONLY_STATEMENT, ReaderSettings, lock_timeout_statement};
 use writ_edge_mysql::wire::handshake::{LoginRequest, UTF8MB4_COLLATION, capability};
 use writ_edge_mysql::{MysqlGate, MysqlSession, MysqlStateSource};
 use writ_enforcement::CancelRequest;
-use writ_model::config::LoginKind;
 use writ_model::limits::SessionTerms;
 use writ_model::sqlstate;
 
@@ -20,7 +20,7 @@ use crate::engines::mysql::ENGINE;
 use crate::engines::mysql::database::served::MysqlDatabase;
 use crate::engines::mysql::session::MysqlTask;
 use crate::engines::mysql::session::server_link::read_settings;
-use crate::engines::mysql::upstream::{MysqlConnection, MysqlQueryError};
+use crate::engines::mysql::upstream::MysqlConnection;
 use crate::identity::verified::VerifiedIdentity;
 use crate::local_client::LocalLogin;
 use crate::login::delegation::ClientOrigin;
@@ -138,14 +138,15 @@ impl MysqlAcceptor {
         login.begin_deployment(&admitted.identity, &admitted.database).await?;
 
         // Connect with the database account that policy chose, and apply the session's settings.
-        let account = gate.account_name();
+        let account = gate.account_name().to_owned();
         let profile =
             admitted.session_profile(origin, gate.authorization().actor(), application, account);
         let server_login = login_request_for_server(request, &profile);
         let read_only = gate.authorization().is_read_only().then(|| READ_ONLY_STATEMENT.to_owned());
         let setup_statements = [setup, read_only, limits.lock_timeout.map(lock_timeout_statement)];
         let (server, settings) =
-            connect_to_server(&database, gate.login_kind(), server_login, setup_statements).await?;
+            connect_to_server(&database, gate.limited_role(), server_login, setup_statements)
+                .await?;
         trace.finish_step(LoginTraceStep::Connection);
 
         // The client may know the connection ID from the edge's greeting or the server's own. Both
@@ -197,54 +198,33 @@ impl MysqlAcceptor {
     }
 }
 
-/// Opens a session's connection to the server as the account `login`, and runs the `setup`
+/// Opens a session's connection to the server as the account of `role`, and runs the `setup`
 /// statements that are present.
 ///
 /// Also returns the server's settings that affect how SQL is parsed. The client is refused if the
 /// edge cannot parse SQL as the server does with them, or if the account has too many privileges.
 async fn connect_to_server(
-    served: &MysqlDatabase,
-    login: LoginKind,
+    served: &Arc<MysqlDatabase>,
+    role: Option<&Arc<LimitedRole>>,
     mut request: LoginRequest,
     setup: [Option<String>; 3],
 ) -> Result<(MysqlConnection, ReaderSettings), ClientRefusal> {
-    let entry = served.database();
-    let log_and_refuse = |reason: &dyn std::fmt::Display| {
-        tracing::warn!(database = %entry.name, login = login.as_str(), %reason, "could not connect a session to the database");
-        unreachable_refusal(entry.name.as_str())
-    };
-
     apply_default_database(served, &mut request);
-    let account = served.login_of_kind(login);
-    let target = account.target();
-    let mut server = MysqlConnection::open(target, &request).await.map_err(|error| {
-        let refusal =
-            refusal_for_bad_request(served, &request, &error).unwrap_or_else(|| log_and_refuse(&error));
-        if login == LoginKind::Main || !error.is_credential_rejection() {
-            return refusal;
-        }
-
-        let name = &entry.name;
-        let reason = format!(
-            "this session must use the account {} of the database {name}, and that account cannot log in",
-            target.database.username
-        );
-        let hint = format!("ask an administrator to run `writ databases harden {name} --apply`");
-        ClientRefusal::new(sqlstate::UPSTREAM_UNREACHABLE, reason, hint)
-    })?;
+    let mut server = log_in_to_server(served, role, &request).await?;
 
     // A limited account protects data only if it has no more privileges than its kind allows. A
     // refusal is returned at the end, where the connection is closed.
-    let privileges_refusal =
-        refusal_for_excess_privileges(served, login, &target.database.username, &mut server)
-            .await
-            .map_err(|error| log_and_refuse(&error))?;
+    let privileges_refusal = match role {
+        Some(role) => check_account_privileges(served, role, &mut server).await.err(),
+        None => None,
+    };
 
     // The settings are read after the setup statements, which can change them.
     for statement in setup.into_iter().flatten() {
-        server.query(statement).await.map_err(|error| log_and_refuse(&error))?;
+        server.query(statement).await.map_err(|error| log_and_refuse(served, &error))?;
     }
-    let settings = read_settings(&mut server).await.map_err(|error| log_and_refuse(&error))?;
+    let settings =
+        read_settings(&mut server).await.map_err(|error| log_and_refuse(served, &error))?;
 
     let allows_latin1 = true;
     let refusal =
@@ -254,6 +234,39 @@ async fn connect_to_server(
         return Err(refusal);
     }
     Ok((server, settings))
+}
+
+fn log_and_refuse(served: &MysqlDatabase, reason: &dyn std::fmt::Display) -> ClientRefusal {
+    let name = &served.database().name;
+    tracing::warn!(database = %name, %reason, "could not connect a session to the database");
+    unreachable_refusal(name.as_str())
+}
+
+/// Logs in as the account of `role`, which is set up first if necessary. `None` stands for the main login.
+async fn log_in_to_server(
+    served: &Arc<MysqlDatabase>,
+    role: Option<&Arc<LimitedRole>>,
+    request: &LoginRequest,
+) -> Result<MysqlConnection, ClientRefusal> {
+    if let Some(role) = role.filter(|role| !served.is_account_ready(role)) {
+        served.prepare_account(role).await?;
+    }
+
+    let login = served.session_login(role.map(Arc::as_ref));
+    let mut opened = MysqlConnection::open(login.target(), request).await;
+
+    // Somebody may have dropped the account, or changed its password.
+    if let Some(role) = role
+        && matches!(opened, Err(ConnectError::AuthenticationRefused { .. }))
+    {
+        served.prepare_account(role).await?;
+        opened = MysqlConnection::open(login.target(), request).await;
+    }
+
+    opened.map_err(|error| {
+        refusal_for_bad_request(served, request, &error)
+            .unwrap_or_else(|| log_and_refuse(served, &error))
+    })
 }
 
 /// Selects the configured default database if the client has named none, or has given Writ's name
@@ -293,28 +306,29 @@ fn refusal_for_bad_request(
     }
 }
 
-/// Returns a refusal if `account` is a limited one, and has more privileges than its kind allows.
-async fn refusal_for_excess_privileges(
-    served: &MysqlDatabase,
-    login: LoginKind,
-    account: &str,
+/// Fails if a limited account has more privileges than its kind allows. If somebody has changed its grants, the edge also
+/// corrects them where it may.
+async fn check_account_privileges(
+    served: &Arc<MysqlDatabase>,
+    role: &Arc<LimitedRole>,
     server: &mut MysqlConnection,
-) -> Result<Option<ClientRefusal>, MysqlQueryError> {
-    if login == LoginKind::Main {
-        return Ok(None);
+) -> Result<(), ClientRefusal> {
+    let rows = server.query(GRANTS_QUERY).await.map_err(|error| log_and_refuse(served, &error))?;
+    if !served.has_expected_grants(role, &rows) {
+        served.prepare_account(role).await?;
     }
 
-    let rows = server.query(GRANTS_QUERY).await?;
-    let mut problems = AccountGrants::new(account, &rows).excess_privileges(login);
-    let Some(problem) = problems.pop() else { return Ok(None) };
+    // This connection keeps its privileges on the default database, even if they have just been revoked.
+    let mut problems = AccountGrants::new(&role.name, &rows).excess_privileges(role.kind);
+    let Some(problem) = problems.pop() else { return Ok(()) };
 
     let reason = format!(
-        "the account {account} has too many privileges: it {} on {}",
-        problem.description, problem.object
+        "the account {} has too many privileges: it {} on {}",
+        role.name, problem.description, problem.object
     );
     let name = &served.database().name;
     let hint = format!("ask an administrator to run `writ databases harden {name} --apply`");
-    Ok(Some(ClientRefusal::new(sqlstate::UNAVAILABLE, reason, hint)))
+    Err(ClientRefusal::new(sqlstate::UNAVAILABLE, reason, hint))
 }
 
 /// Returns the client's application name. The client chooses it, so only printable ASCII is kept.

@@ -4,29 +4,33 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use writ_decision::limited_roles::LimitedRole;
 use writ_decision::sensitivity::KnownColumns;
 use writ_edge_mysql::gate::state::{DdlProgress, ServerDescription};
 use writ_edge_mysql::{MysqlDatabaseState, MysqlStateSource};
 use writ_enforcement::screening::ValueDetector;
 use writ_enforcement::usage::ledger::UsageLedger;
 use writ_enforcement::{ApprovedTemplate, CatalogFreshness, InputSource};
-use writ_model::config::{ColumnClassification, LoginKind};
+use writ_model::config::ColumnClassification;
+use writ_model::database_reference::qualified_name;
 use writ_model::{Catalog, Timestamp};
 
+use super::accounts::{AccountUpkeep, run_account_upkeep_loop};
 use super::start_watching;
 use crate::database::DatabaseView;
 use crate::database::registry::served::ServedDatabase;
 use crate::database::registry::{AppliedConfig, DatabaseHandle, DatabaseSetup};
-use crate::database::role_setup::{DatabaseLogin, role_settings};
+use crate::database::role_setup::DatabaseLogin;
 
 /// A MySQL or MariaDB database that this edge serves.
 pub(crate) struct MysqlDatabase {
     handle: DatabaseHandle,
     state: ArcSwapOption<MysqlDatabaseState>,
+    pub(super) accounts: AccountUpkeep,
 }
 
 impl MysqlDatabase {
-    /// Starts to watch the database.
+    /// Starts to watch the database, and to update the grants of its accounts.
     pub(crate) fn start(setup: &DatabaseSetup<'_>) -> Arc<Self> {
         let watcher = start_watching(
             setup.database.clone(),
@@ -35,19 +39,33 @@ impl MysqlDatabase {
             Arc::clone(&setup.clock),
             setup.idle_after,
         );
-        Arc::new(Self {
+        let served = Arc::new(Self {
             handle: DatabaseHandle::new(setup, watcher),
             state: ArcSwapOption::empty(),
-        })
+            accounts: AccountUpkeep::new(setup.runtime.clone()),
+        });
+
+        // The task holds only a weak reference, so it does not keep the database alive.
+        let changed = Arc::clone(&served.accounts.changed);
+        let upkeep = run_account_upkeep_loop(Arc::downgrade(&served), changed);
+        served.abort_on_drop(tokio::spawn(upkeep));
+        served
     }
 
-    /// Returns the login of a session's account.
-    pub(crate) fn login_of_kind(&self, kind: LoginKind) -> DatabaseLogin {
-        match kind {
-            LoginKind::Main => self.login_as(None),
-            LoginKind::Writer | LoginKind::Restricted => {
-                self.login_as(Some(&role_settings(self.database()).base_role_name(kind)))
-            }
+    /// Returns the login of a limited account.
+    ///
+    /// The password depends on the database's name in Writ, so that two databases cannot share an account by accident.
+    pub(crate) fn account_login(&self, account: &str) -> DatabaseLogin {
+        let entry = self.database();
+        let name = qualified_name(entry.environment.as_str(), entry.name.as_str());
+        self.login_as(Some(account)).with_password_purpose(&name)
+    }
+
+    /// Returns the login of a session's account. `None` stands for the main login.
+    pub(crate) fn session_login(&self, role: Option<&LimitedRole>) -> DatabaseLogin {
+        match role {
+            Some(role) => self.account_login(&role.name),
+            None => self.login_as(None),
         }
     }
 }
@@ -72,14 +90,17 @@ impl ServedDatabase for MysqlDatabase {
             known,
         );
         self.state.store(Some(Arc::new(state)));
+        self.accounts.changed.notify_one();
     }
 
     fn clear_state(&self) {
         self.state.store(None);
     }
 
-    /// The limited accounts have privileges on whole schemas, so a new table needs no grant.
-    async fn repair_privileges(&self) {}
+    async fn repair_privileges(&self) {
+        let retries = false;
+        self.update_followed_accounts(retries).await;
+    }
 
     fn template_catalog(&self) -> Option<Arc<Catalog>> {
         None
@@ -128,6 +149,14 @@ impl MysqlStateSource for MysqlDatabase {
             CatalogFreshness::Changing => DdlProgress::Running,
             CatalogFreshness::Changed | CatalogFreshness::Replaced => DdlProgress::Unread,
         }
+    }
+
+    fn has_outdated_grants(&self, account: &str) -> bool {
+        self.state.load().as_ref().is_some_and(|state| self.accounts.is_outdated(account, state))
+    }
+
+    fn exposes_table(&self, account: &str, oid: u32) -> bool {
+        self.accounts.exposes_table(account, oid)
     }
 
     fn value_detector(&self) -> &dyn ValueDetector {

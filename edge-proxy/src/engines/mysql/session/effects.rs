@@ -49,7 +49,7 @@ impl MysqlTask {
     fn cancel_on_server(&self) {
         let events = self.supervisor.events.clone();
         let id = self.server.connection_id;
-        let login = self.database.login_of_kind(self.server.login);
+        let login = self.database.session_login(self.server.role.as_deref());
         self.supervisor.services.background_runtime.spawn(async move {
             if let Err(reason) = kill_query(login.target(), id).await {
                 tracing::warn!(%reason, "could not cancel a statement");

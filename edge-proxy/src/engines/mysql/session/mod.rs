@@ -52,7 +52,7 @@ impl MysqlTask {
         supervisor.journal.masked_columns_report = client.masked_columns_report();
 
         Box::new(Self {
-            server: ServerLink::new(server, session.gate().login_kind()),
+            server: ServerLink::new(server, session.gate().limited_role().cloned()),
             session,
             client: BufferedPeer::new(client, BytesMut::new()),
             parked: None,

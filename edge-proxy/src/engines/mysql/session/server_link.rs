@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
+use writ_decision::limited_roles::LimitedRole;
 use writ_edge_mysql::settings::{ReaderSettings, SETTINGS_QUERY};
 use writ_edge_mysql::wire::command;
 use writ_edge_mysql::wire::packet::put_packet;
-use writ_model::config::LoginKind;
 use writ_mysql::EdgeCall;
 
 use super::MysqlTask;
@@ -24,16 +24,17 @@ pub(super) struct ServerLink {
     pub(super) peer: BufferedPeer<UpstreamStream>,
     /// The id that the server gave the connection.
     pub(super) connection_id: u32,
-    pub(super) login: LoginKind,
+    /// Its account, or `None` for the main login.
+    pub(super) role: Option<Arc<LimitedRole>>,
 }
 
 impl ServerLink {
-    pub(super) fn new(connection: MysqlConnection, login: LoginKind) -> Self {
+    pub(super) fn new(connection: MysqlConnection, role: Option<Arc<LimitedRole>>) -> Self {
         let MysqlConnection { packets, greeting, .. } = connection;
         Self {
             peer: BufferedPeer::new(packets.stream, packets.inbox),
             connection_id: greeting.connection_id,
-            login,
+            role,
         }
     }
 }
@@ -89,7 +90,12 @@ impl MysqlTask {
     pub(super) fn start_call(&mut self, call: EdgeCall) {
         let database = Arc::clone(&self.database);
         let gate = self.session.gate();
-        let login = json!([gate.login_kind().as_str(), gate.account_name()]);
+        let reads_masked = gate.limited_role().map(|role| role.access.describe_masked());
+        let login = json!([
+            gate.login_kind().as_str(),
+            gate.account_name(),
+            reads_masked.unwrap_or_default()
+        ]);
         let document = async move {
             let target = database.main_login_target();
             let document = match call {
@@ -115,7 +121,7 @@ impl MysqlTask {
             }
             FinishedWork::MainLogin(opened) => {
                 let result = opened.map(|connection| {
-                    let main = ServerLink::new(*connection, LoginKind::Main);
+                    let main = ServerLink::new(*connection, None);
                     self.parked = Some(Box::new(std::mem::replace(&mut self.server, main)));
                 });
                 self.session.on_main_login(result);

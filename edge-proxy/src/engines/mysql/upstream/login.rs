@@ -24,8 +24,9 @@ const NATIVE_PASSWORD: &str = "mysql_native_password";
 const CLEAR_PASSWORD: &str = "mysql_clear_password";
 /// The most packets that a server may send after the login request.
 const LOGIN_PACKETS_MAX: usize = 4;
-/// The errors for a wrong user or password.
-const ACCESS_DENIED_ERRORS: [u16; 2] = [1045, 1698];
+/// The errors for a wrong user or password, and for a locked account. MySQL picks a random plugin for an unknown user, and
+/// reports 1524 if that plugin is not loaded.
+const ACCESS_DENIED_ERRORS: [u16; 5] = [1045, 1524, 1698, 3118, 4151];
 
 /// Returns the error for a peer that violated the protocol, or closed the connection.
 fn protocol_error(reason: impl Display) -> ConnectError {

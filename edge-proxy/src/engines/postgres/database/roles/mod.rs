@@ -17,24 +17,19 @@ use tokio::sync::Notify;
 use writ_decision::limited_roles::{LimitedRole, ROLES_MAX, RoleSetupError, TooManyRoles};
 use writ_edge_postgres::policy_gate::DatabaseStateSource;
 use writ_edge_postgres::policy_gate::state::DatabaseState;
-use writ_enforcement::InputSource;
 use writ_model::config::{Database, LoginKind};
-use writ_model::{DurationMs, Timestamp, sqlstate};
 
 use self::grants::GrantKeeper;
 use self::setup::RoleSetup;
 use super::served::PostgresDatabase;
 use crate::database::registry::served::{rebuild_state, reload_catalog};
+use crate::database::role_setup::wait_for_role_setup;
 use crate::refusal::ClientRefusal;
 
 /// The interval at which a repair that met a lock is tried again.
 const REPAIR_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The time without the control plane after which the edge's classifications may be outdated.
-const CONFIG_STALE_AFTER: DurationMs = DurationMs::from_seconds(30);
 /// The most rounds of repairing and reading the result. The last one finds what could not be repaired.
 const REPAIR_ROUNDS_MAX: usize = 3;
-/// The time that a client waits for its role to be set up. The work continues afterwards.
-const PREPARE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// The interval at which the edge looks for unused roles.
 const UNUSED_CHECK_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The time without a connection after which a role is dropped, unless policy names somebody who needs it.
@@ -81,8 +76,6 @@ pub(super) struct RoleUpkeep {
     grant_keeper: tokio::sync::Mutex<GrantKeeper>,
     /// Held while roles are created or dropped.
     setup_lock: tokio::sync::Mutex<()>,
-    /// Held while the roles of a policy are planned.
-    planning_lock: Arc<tokio::sync::Mutex<()>>,
     runtime: Handle,
 }
 
@@ -96,7 +89,6 @@ impl RoleUpkeep {
             changed: Arc::default(),
             grant_keeper: tokio::sync::Mutex::default(),
             setup_lock: tokio::sync::Mutex::default(),
-            planning_lock: Arc::default(),
         }
     }
 
@@ -153,28 +145,7 @@ impl PostgresDatabase {
         let served = Arc::clone(self);
         let wanted = Arc::clone(role);
         let task = self.roles.runtime.spawn(async move { served.set_up_role(&wanted).await });
-
-        let database = self.database().name.as_str();
-        let apply =
-            format!("ask an administrator to run `writ databases harden {database} --apply`");
-        let (problem, hint) = match tokio::time::timeout(PREPARE_WAIT_MAX, task).await {
-            Ok(Ok(Ok(()))) => return Ok(()),
-            Ok(Ok(Err(RoleSetupError::NotPermitted(_)))) => {
-                ("does not exist, and the edge may not create it".to_owned(), apply)
-            }
-            Ok(Ok(Err(RoleSetupError::Failed(reason)))) => {
-                tracing::warn!(database, role = role.name, reason, "could not set up a role");
-                (format!("could not be set up: {reason}"), apply)
-            }
-            Ok(Err(_)) | Err(_) => ("is still being set up".to_owned(), "connect again".to_owned()),
-        };
-
-        let LimitedRole { kind, name, .. } = &**role;
-        let reason = format!(
-            "this session must use the {} {name} of the database {database}, and that role {problem}",
-            kind.as_str()
-        );
-        Err(ClientRefusal::new(sqlstate::UPSTREAM_UNREACHABLE, reason, hint))
+        wait_for_role_setup(self.database(), role, task).await
     }
 
     async fn set_up_role(&self, role: &LimitedRole) -> Result<(), RoleSetupError> {
@@ -294,13 +265,6 @@ impl PostgresDatabase {
             setup.drop_roles(&planned, is_due).await?;
         }
         Ok(())
-    }
-
-    /// Returns false if the edge has been without the control plane for so long that its policy may be outdated.
-    fn has_current_config(&self) -> bool {
-        // The catalog was confirmed on the same clock, at most a few seconds ago.
-        let now: Timestamp = self.catalog_as_of();
-        now.since(self.last_contact_at(now)) <= CONFIG_STALE_AFTER
     }
 
     /// Corrects the roles' privileges, and installs a state that has the result.

@@ -2,33 +2,25 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use writ_decision::limited_roles::{
-    LimitedRole, PlannedRole, RoleAction, RolePlanner, RoleProblem, RoleReport, RoleRequest,
-    RoleSetupError,
+    LimitedRole, PlannedRole, RoleAction, RoleProblem, RoleReport, RoleRequest, RoleSetupError,
 };
-use writ_decision::simulation::SimulatedDatabase;
 use writ_edge_postgres::policy_gate::DatabaseStateSource;
 use writ_edge_postgres::policy_gate::hardening::{RolePrivileges, map_role_plans};
 use writ_edge_postgres::policy_gate::state::DatabaseState;
-use writ_enforcement::InputSource;
 use writ_model::config::{LoginKind, PolicyFile};
 
 use super::grants::read_role_privileges;
 use super::setup::RoleSetup;
-use crate::database::registry::compile_policies;
 use crate::database::registry::served::refresh_database;
-use crate::database::role_setup::{RoleManager, role_settings, role_status};
+use crate::database::role_setup::{RoleManager, STILL_CLASSIFYING_NOTE, plan_roles, role_status};
 use crate::engines::postgres::database::served::PostgresDatabase;
 use crate::engines::postgres::database::{
     CATALOG_TIMEOUT, PostgresReadError, READER_CONNECT_LIMITS, open_internal_connection,
     open_read_only_connection,
 };
 
-/// The time that a set-up waits for a new database's columns to be classified.
-const CLASSIFICATION_WAIT_MAX: Duration = Duration::from_secs(30);
-const STILL_CLASSIFYING_NOTE: &str = "some tables are not classified yet. If the main login does not own them, set up the roles again later.";
 /// Without this, an operator or a function that the main login has created would run with the administrator's rights.
 const SCRIPT_SEARCH_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp;";
 const SCRIPT_HEAD: &str = "-- Run this on the primary, as a role that may create roles and owns the tables. It is safe to run again.\n\
@@ -106,13 +98,6 @@ impl RoleManager for PostgresDatabase {
 }
 
 impl PostgresDatabase {
-    /// Waits until every table has been sampled. Returns false on timeout.
-    async fn wait_until_classified(&self) -> bool {
-        let mut views = self.catalog_watcher().subscribe_to_catalog_view();
-        let classified = views.wait_for(|view| view.as_ref().is_some_and(|it| it.is_classified));
-        matches!(tokio::time::timeout(CLASSIFICATION_WAIT_MAX, classified).await, Ok(Ok(_)))
-    }
-
     fn current_state(&self) -> Result<Arc<DatabaseState>, RoleSetupError> {
         self.state()
             .ok_or_else(|| RoleSetupError::failed("the database's entry has changed; try again"))
@@ -123,30 +108,7 @@ impl PostgresDatabase {
         &self,
         proposed: Option<Vec<PolicyFile>>,
     ) -> Result<Vec<PlannedRole>, RoleSetupError> {
-        let state = self.current_state()?;
-        let now = self.catalog_as_of();
-
-        // The work continues if the client leaves, so one plan runs at a time.
-        let turn = Arc::clone(&self.roles.planning_lock).lock_owned().await;
-        let plan = move || {
-            let _turn = turn;
-            let policies = match &proposed {
-                Some(files) => Arc::new(compile_policies(files).map_err(RoleSetupError::failed)?),
-                None => Arc::clone(&state.policies),
-            };
-            let is_protected = state.environment().is_none_or(|it| it.protected);
-            let planner = RolePlanner {
-                config: &state.config,
-                policies: &policies,
-                files: proposed.as_deref().unwrap_or(&state.config.policies),
-                database: &SimulatedDatabase { entry: state.database.clone(), is_protected },
-                settings: &role_settings(&state.database),
-                sensitive: state.sensitive_columns(),
-                now,
-            };
-            planner.plan().map_err(RoleSetupError::failed)
-        };
-        tokio::task::spawn_blocking(plan).await.map_err(RoleSetupError::failed)?
+        plan_roles(self, self.current_state()?, DatabaseState::sensitive_columns, proposed).await
     }
 
     /// Returns the roles that must exist now. If the main login may create roles and grant to them, the others wait for their first session.

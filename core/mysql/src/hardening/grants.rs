@@ -1,23 +1,21 @@
-//! The limited accounts of a MySQL database (E9). They can use rows, and cannot change definitions or the server.
-//!
-//! They can read masked columns, because `SELECT *` and `INSERT` fail under MySQL's column privileges.
+//! Reads the privileges of an account from the rows of `SHOW GRANTS`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use writ_decision::limited_roles::RoleProblem;
-use writ_decision::logins::has_owner_only_kind;
 use writ_model::config::LoginKind;
-use writ_model::{StatementFacts, StatementKind};
 
-use crate::quote_name;
+use crate::syntax::tokens::{quote_name, unquote_name};
 
 /// Lists the privileges of the current account. A line can have the hash of its password.
 pub const GRANTS_QUERY: &str = "SHOW GRANTS";
 
-const READ_PRIVILEGES: [&str; 4] = ["SELECT", "SHOW VIEW", "LOCK TABLES", "EXECUTE"];
+/// Without `REFERENCES`, `information_schema` hides the columns that an account cannot read.
+const READ_PRIVILEGES: [&str; 5] = ["SELECT", "SHOW VIEW", "LOCK TABLES", "EXECUTE", "REFERENCES"];
 const WRITE_PRIVILEGES: [&str; 4] = ["INSERT", "UPDATE", "DELETE", "CREATE TEMPORARY TABLES"];
 /// Those of them that can be granted on a table.
-const TABLE_PRIVILEGES: [&str; 5] = ["SELECT", "SHOW VIEW", "INSERT", "UPDATE", "DELETE"];
+const TABLE_PRIVILEGES: [&str; 6] =
+    ["SELECT", "SHOW VIEW", "REFERENCES", "INSERT", "UPDATE", "DELETE"];
 /// The privileges on the server with which the main login could read data around the edge's analysis.
 const DANGEROUS_PRIVILEGES: [&str; 4] =
     ["ALL PRIVILEGES", "FILE", "SUPER", "SYSTEM_VARIABLES_ADMIN"];
@@ -25,7 +23,7 @@ const DANGEROUS_PRIVILEGES: [&str; 4] =
 const CATALOG_PRIVILEGES: [&str; 2] = ["TRIGGER", "SHOW VIEW"];
 
 /// The databases of users that the main login can see.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServerSchemas {
     /// Their names.
     pub names: Vec<String>,
@@ -98,8 +96,30 @@ fn privilege_name(privilege: &str) -> &str {
     privilege.split(" (").next().unwrap_or(privilege)
 }
 
-/// The privileges that a limited account should have, by the object of their `GRANT`. One on columns names one column.
-pub type WantedGrants = BTreeMap<String, Vec<String>>;
+/// Privileges by the object of their `GRANT`. A privilege on columns names one column.
+pub(super) type GrantSet = BTreeMap<String, BTreeSet<String>>;
+
+/// Returns a privilege on one column, in the form of [`GrantSet`].
+pub(super) fn column_privilege(privilege: &str, column: &str) -> String {
+    format!("{privilege} ({})", quote_name(column))
+}
+
+/// Returns privileges as SQL, with the columns of each in one list.
+pub(super) fn privilege_list(privileges: &BTreeSet<String>) -> String {
+    let mut whole = Vec::new();
+    let mut on_columns: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for privilege in privileges {
+        match privilege.strip_suffix(')').and_then(|it| it.split_once(" (")) {
+            Some((name, column)) => on_columns.entry(name).or_default().push(column),
+            None => whole.push(privilege.clone()),
+        }
+    }
+
+    whole.extend(
+        on_columns.iter().map(|(name, columns)| format!("{name} ({})", columns.join(", "))),
+    );
+    whole.join(", ")
+}
 
 fn allowed_privileges(kind: LoginKind) -> Vec<&'static str> {
     let mut privileges = READ_PRIVILEGES.to_vec();
@@ -115,6 +135,8 @@ struct GrantLine<'a> {
     /// `None` for the grant of a role.
     object: Option<&'a str>,
     can_grant: bool,
+    /// True if every account has these privileges.
+    is_public: bool,
 }
 
 impl<'a> GrantLine<'a> {
@@ -131,7 +153,8 @@ impl<'a> GrantLine<'a> {
         let object = parts.get(1).copied();
 
         // A new MariaDB server lets every account use these databases.
-        if grantee == "PUBLIC" && matches!(object, Some("`test`.*" | "`test\\_%`.*")) {
+        let is_public = grantee == "PUBLIC";
+        if is_public && matches!(object, Some("`test`.*" | "`test\\_%`.*")) {
             return None;
         }
         let privileges = split_unquoted(parts.first()?, ",")
@@ -139,14 +162,19 @@ impl<'a> GrantLine<'a> {
             .map(str::trim)
             .filter(|it| *it != "USAGE")
             .collect();
-        Some(Self { privileges, object, can_grant: grantee.contains("WITH GRANT OPTION") })
+        Some(Self {
+            privileges,
+            object,
+            can_grant: grantee.contains("WITH GRANT OPTION"),
+            is_public,
+        })
     }
 
     fn has(&self, privilege: &str) -> bool {
         self.privileges.iter().any(|it| [privilege, "ALL PRIVILEGES"].contains(it))
     }
 
-    /// Returns those of the `allowed` privileges that the line gives, in the form of [`WantedGrants`].
+    /// Returns those of the `allowed` privileges that the line gives, in the form of [`GrantSet`].
     fn privileges_among(&self, allowed: &[&str]) -> Vec<String> {
         let object = self.object.unwrap_or_default();
         let is_routine = object.starts_with("FUNCTION ") || object.starts_with("PROCEDURE ");
@@ -162,9 +190,10 @@ impl<'a> GrantLine<'a> {
                 privilege.strip_suffix(')').and_then(|it| it.split_once(" ("))
                 && allowed.contains(&name)
             {
-                found.extend(
-                    split_unquoted(list, ", ").iter().map(|column| format!("{name} ({column})")),
-                );
+                // Older versions of MariaDB do not quote the columns.
+                for column in split_unquoted(list, ", ") {
+                    found.push(column_privilege(name, &unquote_name(column)));
+                }
             }
         }
         found
@@ -194,7 +223,7 @@ impl<'a> AccountGrants<'a> {
         }
     }
 
-    fn problem(&self, object: &str, description: String) -> RoleProblem {
+    pub(super) fn problem(&self, object: &str, description: String) -> RoleProblem {
         let role = self.account.to_owned();
         RoleProblem { role, kind: "privileges".to_owned(), object: object.to_owned(), description }
     }
@@ -227,7 +256,11 @@ impl<'a> AccountGrants<'a> {
                 if privilege == "PROCESS" && kind == LoginKind::Writer {
                     continue;
                 }
-                if is_on_server || !allowed.contains(&privilege_name(privilege)) {
+                let reads_whole_schema = privilege == "SELECT" && object.ends_with(".*");
+                if is_on_server
+                    || reads_whole_schema
+                    || !allowed.contains(&privilege_name(privilege))
+                {
                     excess.push(privilege);
                 }
             }
@@ -244,74 +277,72 @@ impl<'a> AccountGrants<'a> {
         problems
     }
 
-    /// Returns those of this main login's privileges that a limited account of this kind may have.
-    #[must_use]
-    pub fn grants_for(&self, kind: LoginKind, schemas: &ServerSchemas) -> WantedGrants {
+    /// Returns true if the account has a privilege on a whole schema.
+    pub(super) fn has_on_schema(
+        &self,
+        privilege: &str,
+        schema: &str,
+        schemas: &ServerSchemas,
+    ) -> bool {
+        let applies = |line: &GrantLine<'_>| {
+            line.has(privilege) && line.object.is_some_and(|it| schemas.is_covered_by(schema, it))
+        };
+        self.lines.iter().any(applies) && !self.partial_revokes.iter().any(applies)
+    }
+
+    /// Returns those of the account's privileges on users' databases that a limited account of this kind can have.
+    pub(super) fn privileges_by_object(&self, kind: LoginKind) -> GrantSet {
         let allowed = allowed_privileges(kind);
-        let mut wanted = WantedGrants::new();
-
-        for schema in &schemas.names {
-            let has = |lines: &[GrantLine<'_>], privilege: &str| {
-                lines.iter().any(|it| {
-                    it.has(privilege)
-                        && it.object.is_some_and(|object| schemas.is_covered_by(schema, object))
-                })
-            };
-            let held =
-                allowed.iter().filter(|it| has(&self.lines, it) && !has(&self.partial_revokes, it));
-            wanted.insert(schemas.grant_object(schema), held.map(ToString::to_string).collect());
-        }
-
-        // Grants on tables, columns and routines are copied.
+        let mut held = GrantSet::new();
         for line in &self.lines {
-            if let Some(object) =
-                line.object.filter(|it| !it.ends_with(".*") && !is_server_object(it))
-            {
-                wanted
-                    .entry(object.to_owned())
-                    .or_default()
-                    .extend(line.privileges_among(&allowed));
+            if let Some(object) = line.object.filter(|it| !is_server_object(it)) {
+                held.entry(object.to_owned()).or_default().extend(line.privileges_among(&allowed));
             }
         }
+        held
+    }
 
-        wanted.retain(|_, privileges| !privileges.is_empty());
+    /// Returns those of this main login's privileges that a limited account of this kind gets, except for `SELECT`.
+    pub(super) fn grants_for(&self, kind: LoginKind, schemas: &ServerSchemas) -> GrantSet {
+        // Grants on tables, columns and routines are copied.
+        let mut wanted = self.privileges_by_object(kind);
+        wanted.retain(|object, _| !object.ends_with(".*"));
+
+        // A grant on a pattern or on the whole server is applied to each schema.
+        for schema in &schemas.names {
+            let mut held = allowed_privileges(kind);
+            held.retain(|privilege| self.has_on_schema(privilege, schema, schemas));
+            wanted.insert(
+                schemas.grant_object(schema),
+                held.into_iter().map(str::to_owned).collect(),
+            );
+        }
+
+        for privileges in wanted.values_mut() {
+            privileges.retain(|it| privilege_name(it) != "SELECT");
+        }
         wanted
     }
 
-    /// Returns the privileges that a limited account lacks, and those that it has although the main login lacks them.
+    /// Returns the objects on which this main login has privileges that it may not pass on.
     #[must_use]
-    pub fn differences_from(&self, kind: LoginKind, wanted: &WantedGrants) -> Vec<RoleProblem> {
-        // A DBA may have written a database's name without escapes.
-        let key = |object: &str, privilege: &str| (object.replace('\\', ""), privilege.to_owned());
-        let mut expected = BTreeSet::new();
-        for (object, privileges) in wanted {
-            expected.extend(privileges.iter().map(|it| key(object, it)));
-        }
-
-        let mut held = BTreeSet::new();
-        let mut problems = Vec::new();
-        for line in &self.lines {
-            let Some(object) = line.object.filter(|it| !is_server_object(it)) else { continue };
-            let mut privileges = line.privileges_among(&allowed_privileges(kind));
-            held.extend(privileges.iter().map(|it| key(object, it)));
-
-            privileges.retain(|it| !expected.contains(&key(object, it)));
-            if !privileges.is_empty() {
-                problems.push(self.problem(
-                    object,
-                    format!("has {}, which the main login lacks", privileges.join(", ")),
-                ));
+    pub fn objects_without_grant_option(&self) -> BTreeSet<&'a str> {
+        let mut objects = BTreeSet::new();
+        let mut with_option = BTreeSet::new();
+        for line in self.lines.iter().filter(|line| !line.is_public) {
+            let Some(object) = line.object else { continue };
+            let is_user_data = object == "*.*" || !is_server_object(object);
+            if line.can_grant {
+                with_option.insert(object);
+            } else if is_user_data
+                && !line.privileges_among(&allowed_privileges(LoginKind::Writer)).is_empty()
+            {
+                objects.insert(object);
             }
         }
 
-        for (object, privileges) in wanted {
-            let mut missing = privileges.clone();
-            missing.retain(|it| !held.contains(&key(object, it)));
-            if !missing.is_empty() {
-                problems.push(self.problem(object, format!("lacks {}", missing.join(", "))));
-            }
-        }
-        problems
+        objects.retain(|object| !with_option.contains(object) && !with_option.contains("*.*"));
+        objects
     }
 
     /// Returns true if the account may create others.
@@ -335,34 +366,6 @@ impl<'a> AccountGrants<'a> {
             .chain(missing.map(|it| self.problem("its databases", format!("lacks {it}"))))
             .collect()
     }
-}
-
-/// Returns an account's name as SQL.
-#[must_use]
-pub fn quote_account(name: &str) -> String {
-    format!("{}@'%'", quote_name(name))
-}
-
-/// Returns the statements that create an account, or reset its privileges. A new one is locked until it has a password.
-#[must_use]
-pub fn setup_statements(name: &str, grants: &WantedGrants) -> Vec<String> {
-    let account = quote_account(name);
-    let start = [
-        format!("CREATE USER IF NOT EXISTS {account} ACCOUNT LOCK"),
-        format!("REVOKE ALL PRIVILEGES, GRANT OPTION FROM {account}"),
-    ];
-    start
-        .into_iter()
-        .chain(grants.iter().map(|(object, privileges)| {
-            format!("GRANT {} ON {object} TO {account}", privileges.join(", "))
-        }))
-        .collect()
-}
-
-/// Returns true if the writer account lacks the privileges for a statement. Each such statement commits implicitly.
-#[must_use]
-pub fn needs_main_login(facts: &StatementFacts) -> bool {
-    has_owner_only_kind(facts) && !facts.rows.upserts && !facts.kinds.contains(&StatementKind::Lock)
 }
 
 /// Returns true if the object of a grant is the whole server, or is in one of the server's own databases.

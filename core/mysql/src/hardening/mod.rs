@@ -1,0 +1,28 @@
+//! The limited accounts of a MySQL database (E9). They can use rows, and cannot change definitions or the server.
+//!
+//! An account has `SELECT` only on columns. `SELECT *` still works, because it expands over the derived table that has
+//! the masks. All other privileges are on whole schemas.
+
+mod closed_relations;
+mod grants;
+mod plan;
+
+use writ_decision::logins::has_owner_only_kind;
+use writ_model::{StatementFacts, StatementKind};
+
+pub use self::closed_relations::adapt_to_column_grants;
+pub use self::grants::{AccountGrants, GRANTS_QUERY, ServerSchemas};
+pub use self::plan::{GrantPlan, GrantRepair};
+use crate::quote_name;
+
+/// Returns an account's name as SQL.
+#[must_use]
+pub fn quote_account(name: &str) -> String {
+    format!("{}@'%'", quote_name(name))
+}
+
+/// Returns true if the writer account lacks the privileges for a statement. Each such statement commits implicitly.
+#[must_use]
+pub fn needs_main_login(facts: &StatementFacts) -> bool {
+    has_owner_only_kind(facts) && !facts.rows.upserts && !facts.kinds.contains(&StatementKind::Lock)
+}
