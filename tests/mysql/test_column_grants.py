@@ -91,6 +91,8 @@ def test_ordinary_work_runs_under_column_grants(dev):
         assert dana.rows("SELECT * FROM people WHERE id = 2")[0][2] == "***-**-****" and dana.value("SELECT count(*) FROM people") == "30"
         for sql in ("UPDATE people SET visits = visits + 1 WHERE id = 2", "SELECT * FROM people WHERE id = 2 FOR UPDATE", "SELECT * FROM counted",
                     "CREATE TEMPORARY TABLE copied AS SELECT * FROM people", "SELECT * FROM copied", "CREATE TEMPORARY TABLE alike LIKE counters",
+                    "UPDATE copied SET visits = visits + 1 WHERE id = 1", "DELETE FROM copied WHERE id = 2",
+                    "UPDATE copied JOIN counters ON counters.id = copied.id SET visits = n",
                     "INSERT INTO counters VALUES (1, 2) ON DUPLICATE KEY UPDATE n = n + 1"):
             assert not dana.query(sql).error, sql
 
@@ -169,7 +171,7 @@ def test_a_table_is_closed_while_the_edge_cannot_revoke_a_grant(dev, root, no_gr
         dana.rows("SELECT * FROM counters")
 
         check = harden(dev, "--check", check=False)
-        assert "has SELECT (`ssn`)" in check.stdout and "lacks SELECT (`id`)" in check.stdout and "lacks GRANT OPTION" in check.stderr
+        assert "has SELECT (`ssn`)" in check.stdout and "lacks DELETE, INSERT, UPDATE, SELECT (`id`)" in check.stdout and "lacks GRANT OPTION" in check.stderr
         harden_as_operator(dev)
         dana.rows("SELECT people.id FROM people, later")
 

@@ -101,7 +101,16 @@ def test_a_new_table_is_masked_from_its_first_query(dev, dana):
     until("the harmless column", lambda: dana.rows("SELECT c2 FROM imports WHERE id = 1") == [("silver",)])
 
 
-def test_a_prepared_statement_follows_temporary_access(dev, dana):
+@pytest.fixture
+def dana_on_main_login(dev, policy):
+    """A session with masks that outlives a change of them. One of a limited account ends if it needs other columns."""
+    policy('@id("creates") @exempt_from("pack.hold-ddl") permit (principal == User::"dana", action == Action::"WithoutApproval", resource);\n')
+    with connect(dev) as session:
+        yield session
+
+
+def test_a_prepared_statement_follows_temporary_access(dev, dana_on_main_login):
+    dana = dana_on_main_login
     statement = dana.prepare("SELECT ssn FROM customers WHERE id = ?")
 
     def is_real():

@@ -13,6 +13,9 @@ pub const GRANTS_QUERY: &str = "SHOW GRANTS";
 /// Without `REFERENCES`, `information_schema` hides the columns that an account cannot read.
 const READ_PRIVILEGES: [&str; 5] = ["SELECT", "SHOW VIEW", "LOCK TABLES", "EXECUTE", "REFERENCES"];
 const WRITE_PRIVILEGES: [&str; 4] = ["INSERT", "UPDATE", "DELETE", "CREATE TEMPORARY TABLES"];
+/// Those of them that an account gets on each table, and not on a schema. If it had `UPDATE` on the schema, MariaDB would
+/// demand `SELECT` on the schema too, even to change a temporary table.
+const ROW_PRIVILEGES: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
 /// Those of them that can be granted on a table.
 const TABLE_PRIVILEGES: [&str; 6] =
     ["SELECT", "SHOW VIEW", "REFERENCES", "INSERT", "UPDATE", "DELETE"];
@@ -302,7 +305,8 @@ impl<'a> AccountGrants<'a> {
         held
     }
 
-    /// Returns those of this main login's privileges that a limited account of this kind gets, except for `SELECT`.
+    /// Returns those of this main login's privileges that a limited account of this kind gets, except for `SELECT`
+    /// and those of [`Self::row_privileges_in`].
     pub(super) fn grants_for(&self, kind: LoginKind, schemas: &ServerSchemas) -> GrantSet {
         // Grants on tables, columns and routines are copied.
         let mut wanted = self.privileges_by_object(kind);
@@ -311,7 +315,9 @@ impl<'a> AccountGrants<'a> {
         // A grant on a pattern or on the whole server is applied to each schema.
         for schema in &schemas.names {
             let mut held = allowed_privileges(kind);
-            held.retain(|privilege| self.has_on_schema(privilege, schema, schemas));
+            held.retain(|it| {
+                !ROW_PRIVILEGES.contains(it) && self.has_on_schema(it, schema, schemas)
+            });
             wanted.insert(
                 schemas.grant_object(schema),
                 held.into_iter().map(str::to_owned).collect(),
@@ -322,6 +328,18 @@ impl<'a> AccountGrants<'a> {
             privileges.retain(|it| privilege_name(it) != "SELECT");
         }
         wanted
+    }
+
+    /// Returns the privileges to change rows that a limited account of this kind gets on each table of a schema.
+    pub(super) fn row_privileges_in(
+        &self,
+        schema: &str,
+        kind: LoginKind,
+        schemas: &ServerSchemas,
+    ) -> Vec<String> {
+        let mut held = allowed_privileges(kind);
+        held.retain(|it| ROW_PRIVILEGES.contains(it) && self.has_on_schema(it, schema, schemas));
+        held.into_iter().map(str::to_owned).collect()
     }
 
     /// Returns the objects on which this main login has privileges that it may not pass on.

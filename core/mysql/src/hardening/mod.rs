@@ -1,7 +1,7 @@
 //! The limited accounts of a MySQL database (E9). They can use rows, and cannot change definitions or the server.
 //!
 //! An account has `SELECT` only on columns. `SELECT *` still works, because it expands over the derived table that has
-//! the masks. All other privileges are on whole schemas.
+//! the masks.
 
 mod closed_relations;
 mod grants;

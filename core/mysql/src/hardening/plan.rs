@@ -69,6 +69,7 @@ impl GrantPlan {
         let of_main = main.privileges_by_object(role.kind);
         for schema in catalog.schemas() {
             let main_reads_schema = main.has_on_schema("SELECT", schema, schemas);
+            let row_privileges = main.row_privileges_in(schema, role.kind, schemas);
 
             for table in catalog.tables_of(schema) {
                 let object = table_object(catalog, table);
@@ -80,6 +81,8 @@ impl GrantPlan {
                 if !main_reads_schema && !main_has("SELECT") {
                     privileges.retain(|privilege| main_has(privilege));
                 }
+                privileges.extend(row_privileges.iter().cloned());
+
                 plan.wanted.entry(object.clone()).or_default().extend(privileges);
                 plan.guard_table(object, table, &readable);
             }

@@ -59,9 +59,11 @@ fn an_account_gets_no_privilege_that_the_main_login_lacks() {
     ];
     assert_eq!(repairs(&plan(LoginKind::Restricted, &narrow, false), &[]), expected);
 
-    let partial =
-        ["GRANT UPDATE ON *.* TO `main`@`%`", "REVOKE UPDATE ON `shop`.* FROM `main`@`%`"];
-    let expected = ["GRANT UPDATE ON `my_shop`.*"];
+    let partial = [
+        "GRANT EXECUTE, UPDATE ON *.* TO `main`@`%`",
+        "REVOKE EXECUTE, UPDATE ON `shop`.* FROM `main`@`%`",
+    ];
+    let expected = ["GRANT EXECUTE ON `my_shop`.*"];
     assert_eq!(repairs(&plan(LoginKind::Writer, &partial, true), &[]), expected);
 }
 
