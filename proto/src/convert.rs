@@ -14,6 +14,7 @@ use writ_model::ids::IdError;
 use writ_model::label::LabelMode;
 use writ_model::limited_role::RoleSettings;
 use writ_model::login::LoginOptions;
+use writ_model::mask::DocumentKeys;
 use writ_model::role::RoleRule;
 use writ_model::server::SessionAttrs;
 use writ_model::{ColumnRef, DurationMs, Principal, Tag};
@@ -353,6 +354,7 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             source,
             untrusted: _,
             other_tags,
+            harmless_keys,
         } = wire;
 
         // An empty tag means that the column was examined and is not sensitive.
@@ -372,6 +374,10 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             }
         };
 
+        // The edge writes these keys into SQL. A key that is left out stays masked.
+        let valid_keys = harmless_keys.into_iter().filter(|key| DocumentKeys::is_valid_path(key));
+        let harmless = valid_keys.take(DocumentKeys::HARMLESS_MAX).collect();
+
         // A confidence above 100 percent is clamped instead of refused.
         let confidence_percent = u8::try_from(confidence_percent).unwrap_or(100).min(100);
 
@@ -379,6 +385,7 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             column: ColumnRef { schema, relation, column },
             tag,
             other_tags,
+            keys: DocumentKeys { harmless, ..DocumentKeys::default() },
             confidence_percent,
             reason,
             source,
@@ -388,14 +395,22 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
 
 impl From<&ColumnClassification> for v1::ColumnClassification {
     fn from(model: &ColumnClassification) -> Self {
-        let ColumnClassification { column, tag, other_tags, confidence_percent, reason, source } =
-            model;
+        let ColumnClassification {
+            column,
+            tag,
+            other_tags,
+            keys,
+            confidence_percent,
+            reason,
+            source,
+        } = model;
         Self {
             schema: column.schema.clone(),
             relation: column.relation.clone(),
             column: column.column.clone(),
             tag: tag.as_ref().map(ToString::to_string).unwrap_or_default(),
             other_tags: other_tags.iter().map(ToString::to_string).collect(),
+            harmless_keys: keys.harmless.iter().cloned().collect(),
             confidence_percent: u32::from(*confidence_percent),
             reason: reason.clone(),
             untrusted: false,

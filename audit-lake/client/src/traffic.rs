@@ -165,7 +165,7 @@ fn parse_facts(content: &str) -> Option<(StatementFacts, Vec<ColumnSensitivity>)
     let recorded: RecordedFacts = serde_json::from_str(content).ok()?;
     let sensitive = recorded
         .tagged_columns()
-        .map(|(column, tag)| ColumnSensitivity { column, tag: tag.clone() })
+        .map(|(column, tag)| ColumnSensitivity::new(column, tag.clone()))
         .collect();
     Some((recorded.to_statement_facts()?, sensitive))
 }

@@ -586,6 +586,7 @@ fn classification_row(classification: v1::ColumnClassification) -> Value {
         mut reason,
         untrusted,
         other_tags,
+        harmless_keys,
         source: _,
     } = classification;
 
@@ -594,12 +595,16 @@ fn classification_row(classification: v1::ColumnClassification) -> Value {
     if !other_tags.is_empty() {
         reason += &format!("; it also holds {}", other_tags.join(", "));
     }
+    if !harmless_keys.is_empty() {
+        reason += &format!("; harmless keys: {}", harmless_keys.join(", "));
+    }
     let text_label = if untrusted { "untrusted" } else { "" };
 
     json!({
         "column": format!("{schema}.{relation}.{column}"),
         "holds": holds,
         "also_holds": other_tags,
+        "harmless_keys": harmless_keys,
         "confidence": format!("{confidence_percent} %"),
         "source": source,
         "reason": reason,

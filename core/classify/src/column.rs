@@ -62,6 +62,7 @@ pub(crate) fn build_finding(
         column: column.clone(),
         tag,
         other_tags: BTreeSet::new(),
+        keys: Default::default(),
         confidence_percent,
         reason,
     }
@@ -189,7 +190,7 @@ pub(crate) fn base_type_name(sample: &ColumnSample) -> String {
 }
 
 /// Returns the category suggested by the column name, or else by the name of its user-defined type.
-fn category_hint_from_name(sample: &ColumnSample) -> Option<DataCategory> {
+pub(crate) fn category_hint_from_name(sample: &ColumnSample) -> Option<DataCategory> {
     let of_type = || {
         sample
             .type_name

@@ -35,13 +35,14 @@ fn category_of_field(name: &str) -> Option<DataCategory> {
     suggested_field_category(name).filter(|kind| kind.marks_table_as_personal())
 }
 
-fn suggested_field_category(name: &str) -> Option<DataCategory> {
+/// Returns any category that the name of a field suggests.
+pub(crate) fn suggested_field_category(name: &str) -> Option<DataCategory> {
     name_hints::suggested_category(name)
         .or_else(|| finances::suggests_personal_finances(name).then_some(DataCategory::Financial))
 }
 
 /// Returns the personal category of the entry with this `key`, whose value starts `rest`.
-fn category_of_entry(key: &str, rest: &str) -> Option<DataCategory> {
+pub(crate) fn category_of_entry(key: &str, rest: &str) -> Option<DataCategory> {
     let kind = suggested_field_category(key)?;
     let is_personal = match kind {
         // Keys such as `ip` and `lat` have other meanings, so the value must agree.
@@ -173,14 +174,18 @@ fn parse_yaml_line(line: &str) -> Vec<DocumentPart<'_>> {
 fn is_personal_field_name(part: DocumentPart<'_>) -> bool {
     match part {
         DocumentPart::Key(key, rest) => category_of_entry(key, rest).is_some(),
-        DocumentPart::Value(value) if value.contains(' ') => false,
-        // `{"field": "last_name"}` names a field too. `{"provider": "email"}` may, but then the text
-        // scanner finds the address.
-        DocumentPart::Value(value) => !matches!(
+        DocumentPart::Value(value) => names_personal_field(value),
+    }
+}
+
+/// Returns true for a value that names a field with personal data, as in `{"field": "last_name"}`.
+pub(crate) fn names_personal_field(value: &str) -> bool {
+    // `{"provider": "email"}` may name one too, but then the text scanner finds the address.
+    !value.contains(' ')
+        && !matches!(
             category_of_field(value),
             None | Some(DataCategory::Email | DataCategory::Phone)
-        ),
-    }
+        )
 }
 
 /// Returns true if `part` is a value with a person's full name or a street address.

@@ -15,6 +15,11 @@ pub(crate) fn categories_in(text: &str) -> impl Iterator<Item = DataCategory> {
     kinds.filter(|kind| !matches!(kind, DataCategory::Ip | DataCategory::Mac))
 }
 
+/// Returns true if `text` has any value that the scanner recognizes.
+pub(crate) fn has_recognized_value(text: &str) -> bool {
+    SCANNER.find(text.as_bytes()).next().is_some()
+}
+
 /// Returns the most sensitive category found in `text`.
 pub(crate) fn most_sensitive_category(text: &str) -> Option<DataCategory> {
     let mut worst = None;

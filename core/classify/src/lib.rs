@@ -8,6 +8,7 @@
 
 mod column;
 mod detectors;
+mod document_keys;
 mod documents;
 mod embedded;
 mod employment;
@@ -34,6 +35,7 @@ pub use foreign_keys::propagate_tags;
 pub use scan::{ScanMatch, ScanMatches, Scanner};
 pub use table::classify_table;
 pub use tags::DataCategory;
+use writ_model::mask::DocumentKeys;
 use writ_model::{ColumnRef, Tag};
 
 /// The metadata and sampled values of one column.
@@ -60,6 +62,8 @@ pub struct ColumnFinding {
     pub tag: Option<Tag>,
     /// The categories of the other data that was found in the column's text or documents.
     pub other_tags: BTreeSet<Tag>,
+    /// The keys of the column's JSON documents, if it has a tag because of some of them.
+    pub keys: DocumentKeys,
     /// The confidence, from 0 to 100.
     pub confidence_percent: u8,
     /// A human-readable explanation.

@@ -4,15 +4,16 @@
 use writ_model::ColumnRef;
 
 use crate::column::{
-    ColumnAssessment, assess_column, base_type_name, build_finding, find_other_tags,
-    is_text_or_document, non_empty_values, percent_matching, person_name_or_id_hint,
+    ColumnAssessment, assess_column, base_type_name, build_finding, category_hint_from_name,
+    find_other_tags, is_text_or_document, non_empty_values, percent_matching,
+    person_name_or_id_hint,
 };
 use crate::detectors::{dates, person_names};
 use crate::table_context::TableContext;
 use crate::tags::DataCategory;
 use crate::{
-    ColumnFinding, ColumnSample, health, name_hints, organizations, search_vectors, subjects,
-    table_context,
+    ColumnFinding, ColumnSample, document_keys, health, name_hints, organizations, search_vectors,
+    subjects, table_context,
 };
 
 /// The minimum number of values for a sample to be representative.
@@ -25,12 +26,38 @@ const SMALL_SAMPLE_CONFIDENCE_MAX: u8 = 60;
 /// personal data, and harmless otherwise.
 #[must_use]
 pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
+    let (mut findings, table) = classify_columns(samples, false);
+
+    for (finding, sample) in findings.iter_mut().zip(samples) {
+        let Some(tag) = &finding.tag else { continue };
+        // A tagged column of text or documents may also contain data of other categories.
+        finding.other_tags = find_other_tags(sample, tag);
+
+        let is_sensitive_as_a_whole = category_hint_from_name(sample).is_some()
+            || table_context::category_from_context(sample, &table).is_some();
+        if !is_sensitive_as_a_whole {
+            document_keys::classify_keys(sample, finding, |keys| {
+                // The keys are classified as further columns of the table.
+                let (mut all, _) = classify_columns(&[samples, keys].concat(), true);
+                all.split_off(samples.len())
+            });
+        }
+    }
+    findings
+}
+
+/// Finds the main tag of each column. With `is_personal`, the table counts as personal whatever its columns are.
+fn classify_columns(
+    samples: &[ColumnSample],
+    is_personal: bool,
+) -> (Vec<ColumnFinding>, TableContext) {
     // Assess each column on its own. Together, the assessments show what the table is about.
     let assessments: Vec<ColumnAssessment> = samples
         .iter()
         .map(|sample| organizations::reassess_organization_names(sample, assess_column(sample)))
         .collect();
-    let table = summarize_table(samples, &assessments);
+    let mut table = summarize_table(samples, &assessments);
+    table.is_personal |= is_personal;
 
     // A column that has no category of its own may get one from the rest of the table.
     let mut findings = Vec::new();
@@ -50,14 +77,7 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
         findings.push(finding);
     }
     search_vectors::untag_harmless_tsvectors(samples, &mut findings);
-
-    // A tagged column of text or documents may also contain data of other categories.
-    for (finding, sample) in findings.iter_mut().zip(samples) {
-        if let Some(tag) = &finding.tag {
-            finding.other_tags = find_other_tags(sample, tag);
-        }
-    }
-    findings
+    (findings, table)
 }
 
 /// Summarizes the kinds of data in a table, given the assessment of each of its columns.

@@ -62,13 +62,20 @@ fn tables(known: &[ColumnClassification]) -> impl Iterator<Item = &[ColumnClassi
     })
 }
 
-/// Returns the columns that have a tag.
+/// Returns the columns that have a tag, once for each of their tags. The main tag comes last.
 #[must_use]
 pub fn tagged_columns(known: &[ColumnClassification]) -> Vec<ColumnSensitivity> {
-    let tagged = |it: &ColumnClassification| {
-        Some(ColumnSensitivity { column: it.column.clone(), tag: it.tag.clone()? })
-    };
-    known.iter().filter_map(tagged).collect()
+    let mut tagged = Vec::new();
+    for entry in known {
+        for tag in entry.other_tags.iter().chain(&entry.tag) {
+            tagged.push(ColumnSensitivity {
+                column: entry.column.clone(),
+                tag: tag.clone(),
+                harmless_keys: entry.keys.harmless.clone(),
+            });
+        }
+    }
+    tagged
 }
 
 /// Returns the use of these columns, which belong to one table.
@@ -184,6 +191,7 @@ pub(crate) fn describe_mask_kind(kind: &MaskKind) -> &'static str {
         MaskKind::Noise { .. } => "about the value",
         MaskKind::Shift { .. } => "another date",
         MaskKind::Json { .. } => "parts of the document",
+        MaskKind::HarmlessKeys { .. } => "the harmless keys",
         MaskKind::SqlText => "SQL without its literals",
     }
 }

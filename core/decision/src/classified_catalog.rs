@@ -3,7 +3,9 @@
 use std::collections::{HashMap, HashSet};
 
 use writ_model::lineage::DerivedColumn;
-use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, Relation, StatementFacts, Tag};
+use writ_model::{
+    Catalog, Column, ColumnMasks, ColumnRef, MaskKind, Relation, StatementFacts, Tag,
+};
 use writ_policy::ColumnSensitivity;
 
 use crate::recent_renames::RecentRenames;
@@ -37,7 +39,7 @@ impl SensitiveColumns {
     #[must_use]
     pub fn new(list: Vec<ColumnSensitivity>) -> Self {
         let mut tags: HashMap<ColumnRef, Vec<Tag>> = HashMap::with_capacity(list.len());
-        for ColumnSensitivity { column, tag } in &list {
+        for ColumnSensitivity { column, tag, .. } in &list {
             tags.entry(column.clone()).or_default().push(tag.clone());
         }
         Self { list, tags, untrusted: HashSet::new() }
@@ -100,7 +102,7 @@ impl SensitiveColumns {
                     column: column.clone(),
                 };
                 let tags = self.tags(&column).iter().cloned();
-                used.extend(tags.map(|tag| ColumnSensitivity { column: column.clone(), tag }));
+                used.extend(tags.map(|tag| ColumnSensitivity::new(column.clone(), tag)));
             }
         }
         used
@@ -108,7 +110,7 @@ impl SensitiveColumns {
 }
 
 /// Returns true if a column's values must be screened in the results of a principal with these masks. Visible free text
-/// can gain other data after it was classified.
+/// and the harmless keys of a document can gain other data after they were classified.
 #[must_use]
 pub fn is_screened(
     relation: &Relation,
@@ -126,8 +128,9 @@ pub fn is_screened(
         return needs_result_screening(relation, column, known);
     };
 
-    let is_masked = masks
-        .masks_of_relation(&name.schema, &name.relation)
-        .is_some_and(|it| it.contains_key(&name.column));
-    tag.as_str() == FREE_TEXT_TAG && !is_masked
+    let of_relation = masks.masks_of_relation(&name.schema, &name.relation);
+    match of_relation.and_then(|it| it.get(&name.column)) {
+        Some(mask) => matches!(mask.kind, MaskKind::HarmlessKeys { .. }),
+        None => tag.as_str() == FREE_TEXT_TAG,
+    }
 }

@@ -52,6 +52,10 @@ pub fn computation_refusal(
             "is hashed for you, so it never equals a real value".to_owned(),
             format!("compare it with another hash, or {REQUEST_ACCESS}"),
         ),
+        MaskMisuse::HiddenKey => (
+            "is masked for you except for its harmless keys, so this use of it would give a wrong answer".to_owned(),
+            format!("select the column to see those keys, and name one with a constant, as in {}->>'key'. Otherwise, {REQUEST_ACCESS}", column.column),
+        ),
     };
 
     let denial = Denial { reason: format!("column {column} {problem}"), next_step };

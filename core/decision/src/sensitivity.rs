@@ -45,6 +45,8 @@ pub fn is_conclusive(finding: &ColumnClassification) -> bool {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KnownColumns {
     tags: HashMap<String, HashMap<String, BTreeMap<String, Vec<Tag>>>>,
+    /// The harmless keys of the tagged columns that have any.
+    harmless_keys: HashMap<ColumnRef, BTreeSet<String>>,
     /// Columns that an override marks as harmless.
     harmless: HashSet<ColumnRef>,
     /// Columns that an override gives a tag.
@@ -100,12 +102,23 @@ impl KnownColumns {
             self.low_confidence.insert(entry.column.clone());
         }
 
+        self.set_harmless_keys(&entry.column, Some(&entry.keys.harmless));
+
         // Audit records use a column's last tag, so the main tag goes last.
         let tags = entry.other_tags.iter().chain(&entry.tag).cloned().collect();
         let ColumnRef { schema, relation, column } = &entry.column;
         let relations = self.tags.entry(schema.clone()).or_default();
         let columns = relations.entry(relation.clone()).or_default();
         columns.insert(column.clone(), tags);
+    }
+
+    fn set_harmless_keys(&mut self, column: &ColumnRef, keys: Option<&BTreeSet<String>>) {
+        match keys {
+            Some(keys) if !keys.is_empty() => {
+                self.harmless_keys.insert(column.clone(), keys.clone())
+            }
+            _ => self.harmless_keys.remove(column),
+        };
     }
 
     /// Returns true if an override gives this column name a tag.
@@ -225,7 +238,7 @@ impl KnownColumns {
         }
     }
 
-    /// Updates the "harmless" and low-confidence markers of a column that `previous` classified
+    /// Updates the harmless keys, and the "harmless" and low-confidence markers, of a column that `previous` classified
     /// under `old_name`.
     fn carry_over_markers(
         &mut self,
@@ -237,6 +250,11 @@ impl KnownColumns {
         if old_name != Some(new_name) {
             self.harmless.remove(new_name);
         }
+
+        self.set_harmless_keys(
+            new_name,
+            old_name.and_then(|name| previous.harmless_keys.get(name)),
+        );
 
         if old_name.is_some_and(|name| previous.low_confidence.contains(name)) {
             self.low_confidence.insert(new_name.clone());
@@ -283,6 +301,8 @@ impl KnownColumns {
 
             let copy = updated.get_or_insert_with(|| self.clone());
             for column in columns.keys() {
+                let keys = self.harmless_keys.get(&column_ref(old, column));
+                copy.set_harmless_keys(&column_ref(relation, column), keys);
                 if self.low_confidence.contains(&column_ref(old, column)) {
                     copy.low_confidence.insert(column_ref(relation, column));
                 }
@@ -323,6 +343,13 @@ pub fn add_sensitive_user_columns(
             }
         }
     }
+
+    // The tags that a column derives from others come without keys, because the copy can be under any key.
+    for entry in &mut found {
+        if let Some(keys) = known.harmless_keys.get(&entry.column) {
+            entry.harmless_keys.clone_from(keys);
+        }
+    }
     add_derived_columns(catalog, known, derived, found)
 }
 
@@ -342,7 +369,7 @@ pub(crate) fn add_derived_columns(
 
     // Derivations refer to columns by OID and number, so index the tags in the same way.
     let mut tags_by_column: HashMap<SourceColumn, BTreeSet<Tag>> = HashMap::new();
-    for ColumnSensitivity { column, tag } in &sensitive {
+    for ColumnSensitivity { column, tag, .. } in &sensitive {
         if let Some(source) = resolve_source_column(catalog, column) {
             tags_by_column.entry(source).or_default().insert(tag.clone());
         }
@@ -364,7 +391,7 @@ pub(crate) fn add_derived_columns(
                 let column_tags = tags_by_column.entry(derivation.column).or_default();
                 let is_new = column_tags.insert(tag.clone());
                 if is_new {
-                    result.push(ColumnSensitivity { column: column.clone(), tag });
+                    result.push(ColumnSensitivity::new(column.clone(), tag));
                     has_changed = true;
                 }
             }
@@ -493,12 +520,10 @@ pub fn can_type_hold_personal_data(category: char) -> bool {
 }
 
 fn column_sensitivity(schema: &str, relation: &str, column: &str, tag: &Tag) -> ColumnSensitivity {
-    ColumnSensitivity {
-        column: ColumnRef {
-            schema: schema.to_owned(),
-            relation: relation.to_owned(),
-            column: column.to_owned(),
-        },
-        tag: tag.clone(),
-    }
+    let column = ColumnRef {
+        schema: schema.to_owned(),
+        relation: relation.to_owned(),
+        column: column.to_owned(),
+    };
+    ColumnSensitivity::new(column, tag.clone())
 }

@@ -28,7 +28,7 @@ pub(crate) fn untrusted_text_columns(
         .filter(|it| {
             is_untrusted_text_column(&it.relation, &it.column, known.trust_markers.get(it))
         })
-        .map(|column| ColumnSensitivity { column, tag: tag.clone() });
+        .map(|column| ColumnSensitivity::new(column, tag.clone()));
     // A copy that is harmless to disclose can still hold an instruction, so no override applies.
     let all = add_derived_columns(catalog, &KnownColumns::default(), derived, found.collect());
     all.into_iter().map(|it| it.column).collect()

@@ -17,6 +17,7 @@ pub use crate::limited_role::LoginKind;
 use crate::limited_role::RoleSettings;
 use crate::login::ConsoleFeatures;
 use crate::login::LoginOptions;
+use crate::mask::DocumentKeys;
 use crate::password::{KEY_BYTES, PasswordVerifiers};
 use crate::principal::{Actor, DELEGATION_DEPTH_MAX, Principal};
 use crate::role::RoleRule;
@@ -142,6 +143,9 @@ pub struct ColumnClassification {
     /// The tags of the other data that was found in the column's text or documents.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub other_tags: BTreeSet<Tag>,
+    /// The keys of the column's JSON documents, if it has a tag because of some of them.
+    #[serde(default, skip_serializing_if = "DocumentKeys::has_no_harmless_key")]
+    pub keys: DocumentKeys,
     /// The confidence, from 0 to 100.
     pub confidence_percent: u8,
     /// A human-readable explanation.
@@ -169,6 +173,7 @@ impl ColumnClassification {
         self.column == other.column
             && self.tag == other.tag
             && self.other_tags == other.other_tags
+            && self.keys.harmless == other.keys.harmless
             && self.source == other.source
             && self.is_conclusive() == other.is_conclusive()
     }

@@ -8,7 +8,8 @@ use crate::engine::DatabaseEngine;
 use crate::facts::{OpaqueReason, StatementFacts, StatementKind};
 use crate::ids::{ColumnRef, Tag};
 pub use crate::mask_kind::{
-    BucketSize, HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN, MaskKind, MaskKindError, VisiblePart,
+    BucketSize, DocumentKeys, HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN, MaskKind, MaskKindError,
+    VisiblePart,
 };
 
 /// The tag of a column that is not classified yet and may hold personal data.
@@ -58,6 +59,8 @@ pub enum MaskMisuse {
     HashLengths,
     /// A hash is compared with a string that is no hash.
     HashAndValue,
+    /// The use of a document depends on more than its harmless keys.
+    HiddenKey,
 }
 
 impl MaskMisuse {

@@ -23,6 +23,86 @@ const SHIFT_DAYS_MAX: u16 = 3_660;
 const JSON_PATHS_MAX: usize = 16;
 /// The maximum number of keys in one path of a `json` mask.
 const JSON_DEPTH_MAX: usize = 8;
+/// The maximum length of a key that a mask can show, in bytes.
+const KEY_BYTES_MAX: usize = 48;
+/// The maximum number of sensitive keys that are remembered for one column.
+const SENSITIVE_KEYS_MAX: usize = 2_000;
+
+/// The keys that the classifier has seen in the JSON documents of a sensitive column.
+///
+/// Each key is a path with dots between its steps, such as `items.*.sku`. The step `*` stands for the elements of an array.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DocumentKeys {
+    /// The paths of the strings, numbers and Booleans that are harmless.
+    pub harmless: BTreeSet<String>,
+    /// The paths at or below which a sample had sensitive data. They can be data themselves, so they stay on the edge.
+    #[serde(skip)]
+    pub sensitive: BTreeSet<String>,
+}
+
+impl DocumentKeys {
+    /// The step that stands for the elements of an array.
+    pub const ELEMENT: &str = "*";
+    /// The maximum number of harmless keys of one column.
+    pub const HARMLESS_MAX: usize = 100;
+    /// The maximum number of steps in a path.
+    pub const STEPS_MAX: usize = 5;
+
+    /// Returns true if no key is harmless.
+    #[must_use]
+    pub fn has_no_harmless_key(&self) -> bool {
+        self.harmless.is_empty()
+    }
+
+    /// Returns true if `key` can be a step of a path.
+    #[must_use]
+    pub fn is_plain_key(key: &str) -> bool {
+        key.len() <= KEY_BYTES_MAX
+            && key.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
+            && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'))
+    }
+
+    /// Returns true if a mask can show `path`. At most one of its steps leads into an array, which bounds the mask's size.
+    #[must_use]
+    pub fn is_valid_path(path: &str) -> bool {
+        path.split('.').count() <= Self::STEPS_MAX
+            && path.matches(Self::ELEMENT).count() <= 1
+            && path.split('.').all(|step| step == Self::ELEMENT || Self::is_plain_key(step))
+    }
+
+    /// Returns the path one `step` below `parent`. The path of the whole document is empty.
+    #[must_use]
+    pub fn child_path(parent: &str, step: &str) -> String {
+        if parent.is_empty() { step.to_owned() } else { format!("{parent}.{step}") }
+    }
+
+    /// Returns the step that leads from `parent` towards `path`, or `None` if `path` is not below `parent`.
+    #[must_use]
+    pub fn step_below<'p>(parent: &str, path: &'p str) -> Option<&'p str> {
+        let rest = match parent {
+            "" => path,
+            _ => path.strip_prefix(parent)?.strip_prefix('.')?,
+        };
+        rest.split('.').next()
+    }
+
+    /// Adds the keys of another sample. A key that was sensitive in either sample is not harmless, so that a writer
+    /// cannot uncover it by adding harmless rows.
+    pub fn merge(&mut self, other: &Self) {
+        if self.sensitive.len() < SENSITIVE_KEYS_MAX {
+            self.sensitive.extend(other.sensitive.iter().cloned());
+
+            let room = Self::HARMLESS_MAX.saturating_sub(self.harmless.len());
+            let added: Vec<String> =
+                other.harmless.difference(&self.harmless).take(room).cloned().collect();
+            self.harmless.extend(added);
+        }
+
+        for hidden in self.sensitive.iter().chain(&other.sensitive) {
+            self.harmless.retain(|path| path != hidden && Self::step_below(hidden, path).is_none());
+        }
+    }
+}
 
 /// A masking method. Every method preserves the column's type and leaves NULL as NULL. A method
 /// that does not support the column's type falls back to redaction.
@@ -59,6 +139,11 @@ pub enum MaskKind {
     Json {
         /// The paths to mask. If empty, every string, number and boolean is masked.
         paths: BTreeSet<Vec<String>>,
+    },
+    /// A JSON document with only its harmless keys.
+    HarmlessKeys {
+        /// The keys, as in [`DocumentKeys::harmless`]. A rule names none: they come from the column's classification.
+        keys: BTreeSet<String>,
     },
     /// SQL text without its literals and comments. Policy cannot name this kind: Writ uses it for `pg_stat_activity.query`.
     SqlText,
@@ -120,8 +205,17 @@ impl MaskKind {
         match (self, other) {
             (Self::Null, _) | (_, Self::Null) => Self::Null,
             (one, two) if one == two => one,
+            (Self::HarmlessKeys { keys: one }, Self::HarmlessKeys { keys: two }) => {
+                Self::showing_keys(&one & &two)
+            }
             _ => Self::Redact,
         }
+    }
+
+    /// Returns the mask that shows only these harmless keys of a document. Without keys, it redacts.
+    #[must_use]
+    pub fn showing_keys(keys: BTreeSet<String>) -> Self {
+        if keys.is_empty() { Self::Redact } else { Self::HarmlessKeys { keys } }
     }
 
     /// Whether the mask needs the mask key.
@@ -134,6 +228,7 @@ impl MaskKind {
             | Self::Partial(_)
             | Self::Bucket(_)
             | Self::Json { .. }
+            | Self::HarmlessKeys { .. }
             | Self::SqlText => false,
         }
     }
@@ -145,7 +240,7 @@ pub enum MaskKindError {
     /// The mask kind is unknown.
     #[error(
         "{0:?} is not a mask kind; write \"redact\", \"null\", \"partial(F,L)\", \"partial(domain)\", \"hash\", \
-         \"token\", \"bucket(N)\", \"bucket(year)\", \"noise(P)\", \"shift(D)\" or \"json(a.b, c)\""
+         \"token\", \"bucket(N)\", \"bucket(year)\", \"noise(P)\", \"shift(D)\", \"json(a.b, c)\" or \"harmless-keys\""
     )]
     Unknown(String),
     /// The parameters are invalid for the mask kind.
@@ -178,14 +273,17 @@ impl FromStr for MaskKind {
 
         match name {
             // These masks take no parameters.
-            "redact" | "null" | "token" if has_parameters => Err(MaskKindError::Parameters {
-                kind: if name == "token" { "token" } else { "this mask" },
-                parameters: parameters.to_owned(),
-                expected: format!("write {name:?} alone"),
-            }),
+            "redact" | "null" | "token" | "harmless-keys" if has_parameters => {
+                Err(MaskKindError::Parameters {
+                    kind: if name == "token" { "token" } else { "this mask" },
+                    parameters: parameters.to_owned(),
+                    expected: format!("write {name:?} alone"),
+                })
+            }
             "redact" => Ok(Self::Redact),
             "null" => Ok(Self::Null),
             "token" => Ok(Self::Token),
+            "harmless-keys" => Ok(Self::HarmlessKeys { keys: BTreeSet::new() }),
 
             // These masks have a default for their parameters.
             "hash" if has_parameters => {
@@ -362,6 +460,17 @@ mod tests {
             let error = text.parse::<MaskKind>().expect_err(text).to_string();
             assert!(error.contains("write"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_key_that_was_sensitive_in_any_sample_is_not_harmless() {
+        let paths = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+        let mut keys = DocumentKeys { harmless: paths("a b.c bc"), sensitive: paths("to") };
+        keys.merge(&DocumentKeys { harmless: paths("a new to"), sensitive: paths("b") });
+        assert_eq!(keys.harmless, paths("a bc new"));
+
+        let stored = serde_json::to_string(&keys).expect("JSON");
+        assert_eq!(stored, r#"{"harmless":["a","bc","new"]}"#);
     }
 
     #[test]

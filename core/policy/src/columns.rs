@@ -56,7 +56,7 @@ impl Policies {
         masks: &ColumnMasks,
     ) -> Vec<ColumnRequests> {
         let mut tags_by_column: BTreeMap<&ColumnRef, BTreeSet<&Tag>> = BTreeMap::new();
-        for ColumnSensitivity { column, tag } in sensitive {
+        for ColumnSensitivity { column, tag, .. } in sensitive {
             tags_by_column.entry(column).or_default().insert(tag);
         }
 

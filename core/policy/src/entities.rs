@@ -82,6 +82,16 @@ pub struct ColumnSensitivity {
     pub column: ColumnRef,
     /// The category of its data.
     pub tag: Tag,
+    /// The keys of its JSON documents that hold no such data.
+    pub harmless_keys: BTreeSet<String>,
+}
+
+impl ColumnSensitivity {
+    /// Returns a column that is sensitive as a whole.
+    #[must_use]
+    pub fn new(column: ColumnRef, tag: Tag) -> Self {
+        Self { column, tag, harmless_keys: BTreeSet::new() }
+    }
 }
 
 /// A column as the resource of a request.
@@ -95,7 +105,7 @@ pub(crate) struct ColumnResource {
 }
 
 impl From<&ColumnSensitivity> for ColumnResource {
-    fn from(ColumnSensitivity { column, tag }: &ColumnSensitivity) -> Self {
+    fn from(ColumnSensitivity { column, tag, .. }: &ColumnSensitivity) -> Self {
         Self { column: column.clone(), tag: tag.to_string(), masked: false, through_view: false }
     }
 }
@@ -383,7 +393,7 @@ fn statement_attributes(
 
     // Only the sensitive columns that the statement uses contribute their tags.
     let mut tags = BTreeSet::new();
-    for ColumnSensitivity { column, tag } in sensitive {
+    for ColumnSensitivity { column, tag, .. } in sensitive {
         if uses_column(facts, column) {
             tags.insert(tag.as_str());
         }

@@ -1,6 +1,6 @@
 //! Decides which sensitive columns are masked for an actor, and with which method.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cedar_policy::{Authorizer, EntityUid};
 use writ_model::mask::ColumnMask;
@@ -51,19 +51,21 @@ impl Policies {
         for batch in split_into_unique_column_batches(sensitive) {
             let evaluator = self.build_mask_evaluator(subject, context, &batch)?;
 
-            for ColumnSensitivity { column, tag } in batch {
+            for sensitivity in batch {
+                let ColumnSensitivity { column, tag, .. } = sensitivity;
                 // If no rule looks at more of a column than its tag, the decision for one column is
                 // reused for the others. Otherwise each column is evaluated, and overwrites it.
                 let is_decided = self.masks_by_tag && decisions_by_tag.contains_key(tag);
                 if !is_decided {
                     let resource = column_uid(subject, column)
                         .map_err(|error| denial_from_build_error(&error))?;
-                    let decision = decide_column_mask(&evaluator, &principals, &resource)?;
+                    let decision = decide_column_mask(&evaluator, &principals, &resource, tag)?;
                     decisions_by_tag.insert(tag, decision);
                 }
 
                 if let Some(Some(mask)) = decisions_by_tag.get(tag) {
-                    add_mask(&mut masks, column, tag, mask.clone());
+                    let mask = mask.for_column(sensitivity, subject);
+                    add_mask(&mut masks, column, tag, mask);
                 }
             }
         }
@@ -129,7 +131,7 @@ fn split_into_unique_column_batches(
 /// Adds a mask. For a column with several tags, the masks are combined, and matching is allowed
 /// only if every tag allows it.
 fn add_mask(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: MaskDecision) {
-    let MaskDecision { mut kind, mut may_match, mut may_compute } = hidden;
+    let MaskDecision { mut kind, mut may_match, mut may_compute, .. } = hidden;
 
     let table_masks = masks.masks_of_relation(&column.schema, &column.relation);
     if let Some(earlier) = table_masks.and_then(|columns| columns.get(&column.column)) {
@@ -148,10 +150,52 @@ fn add_mask(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: Mask
 #[derive(Clone)]
 struct MaskDecision {
     kind: MaskKind,
+    /// True if a JSON document keeps its harmless keys, whatever `kind` is.
+    shows_keys: bool,
     /// True if the real values may still be compared for equality.
     may_match: bool,
     /// True if a statement may compute on a constant mask.
     may_compute: bool,
+}
+
+impl MaskDecision {
+    /// Returns the decision for one column, which may have harmless keys.
+    fn for_column(&self, column: &ColumnSensitivity, subject: &PolicySubject<'_>) -> Self {
+        let engine = subject.database.engine.properties();
+        let shows_keys = self.shows_keys
+            && !column.harmless_keys.is_empty()
+            && (engine.computes_mask)(&MaskKind::HarmlessKeys { keys: BTreeSet::new() });
+
+        let kind = match &self.kind {
+            _ if shows_keys => MaskKind::showing_keys(column.harmless_keys.clone()),
+            MaskKind::HarmlessKeys { .. } => MaskKind::Redact,
+            other => other.clone(),
+        };
+        Self { kind, ..*self }
+    }
+}
+
+/// Returns true if a JSON document that holds data with this tag keeps its harmless keys. `rule_mask` is the mask of a
+/// rule, or `None` if no rule names one.
+///
+/// A role must read a whole document to mask it by key. So only a rule can do that to payment data and secrets (E9).
+fn shows_harmless_keys(rule_mask: Option<&MaskKind>, tag: &Tag) -> bool {
+    match rule_mask {
+        Some(MaskKind::HarmlessKeys { .. }) => true,
+        Some(MaskKind::Redact | MaskKind::Null | MaskKind::Json { .. } | MaskKind::SqlText) => {
+            false
+        }
+        // These masks do not apply to documents.
+        None
+        | Some(
+            MaskKind::Partial(_)
+            | MaskKind::Hash { .. }
+            | MaskKind::Token
+            | MaskKind::Bucket(_)
+            | MaskKind::Noise { .. }
+            | MaskKind::Shift { .. },
+        ) => ["pii.", "health."].iter().any(|family| tag.as_str().starts_with(family)),
+    }
 }
 
 /// Returns the masking decision, or `None` if every principal in the chain may see the column
@@ -160,8 +204,13 @@ fn decide_column_mask(
     asker: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],
     column: &EntityUid,
+    tag: &Tag,
 ) -> Result<Option<MaskDecision>, PolicyDenial> {
-    let Some(kind) = combined_mask_kind(asker, principals, column)? else { return Ok(None) };
+    let rule_masks = find_rule_masks(asker, principals, column)?;
+    let shows_keys = rule_masks.iter().all(|mask| shows_harmless_keys(mask.as_ref(), tag));
+    let kinds = rule_masks.into_iter().map(|mask| mask.unwrap_or(MaskKind::Redact));
+    let Some(kind) = kinds.reduce(MaskKind::combine) else { return Ok(None) };
+
     let all_may = |action| {
         for (_, principal) in principals {
             match asker.authorize(principal, action, column) {
@@ -177,38 +226,31 @@ fn decide_column_mask(
 
     let may_match = asker.policies.permits_match && all_may(MATCH_ACTION)?;
     let may_compute = asker.policies.permits_computing && all_may(COMPUTE_ON_MASK_ACTION)?;
-    Ok(Some(MaskDecision { kind, may_match, may_compute }))
+    Ok(Some(MaskDecision { kind, shows_keys, may_match, may_compute }))
 }
 
-/// Returns the kind of mask to apply to `column`, or `None` if it may be shown unmasked.
+/// Returns the mask of each rule that forbids one of the `principals` to see `column` unmasked, and `None` for each
+/// principal that only lacks a `permit`. The result is empty if all of them may see the column.
 ///
-/// `principals` has the actor and everyone on whose behalf it acts. The column is unmasked only if
-/// policy permits that for all of them. Otherwise their masks are combined into one.
-fn combined_mask_kind(
+/// `principals` has the actor and everyone on whose behalf it acts.
+fn find_rule_masks(
     evaluator: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],
     column: &EntityUid,
-) -> Result<Option<MaskKind>, PolicyDenial> {
-    let mut combined: Option<MaskKind> = None;
+) -> Result<Vec<Option<MaskKind>>, PolicyDenial> {
+    let mut masks = Vec::new();
     for (_, principal) in principals {
-        let forbidding_rules = match evaluator.authorize(principal, UNMASKED_ACTION, column) {
-            AuthorizationResult::Yes(_) => continue,
-            AuthorizationResult::No(rules) => rules,
+        match evaluator.authorize(principal, UNMASKED_ACTION, column) {
+            AuthorizationResult::Yes(_) => {}
+            AuthorizationResult::No(rules) if rules.is_empty() => masks.push(None),
+            AuthorizationResult::No(rules) => {
+                masks.extend(rules.iter().map(|rule| Some(rule.mask.clone())));
+            }
             AuthorizationResult::Broken(rule, error) => {
                 return Err(evaluation_error_denial(rule, &error));
             }
-        };
-
-        // Each `forbid` has a mask. If the denial is only for lack of a `permit`, there is no such
-        // rule and the column is redacted.
-        let rule_masks = forbidding_rules.iter().map(|rule| rule.mask.clone());
-        let mask = rule_masks.reduce(MaskKind::combine).unwrap_or(MaskKind::Redact);
-
-        combined = match combined {
-            Some(earlier_mask) => Some(earlier_mask.combine(mask)),
-            None => Some(mask),
-        };
+        }
     }
 
-    Ok(combined)
+    Ok(masks)
 }

@@ -53,7 +53,9 @@ pub use lineage::{MaskComputation, unmasked_view_columns};
 pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
 pub use mask_sql::write_back::MaskWriteBack;
 pub use mask_sql::write_back::OmissionRule;
-pub use masking::mask_write_back::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR};
+pub use masking::mask_write_back::{
+    DOCUMENT_OVERWRITE_ERROR, MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR,
+};
 pub use names::search_path::{DefaultSearchPath, NameContext, parse_search_path};
 use pg_query::protobuf as pb;
 pub use rare_sql::RareSql;

@@ -134,7 +134,7 @@ impl DisclosureScope {
         };
 
         // Collect the indexed tags, and those of their columns that the principal sees unmasked.
-        for ColumnSensitivity { column, tag } in sensitive {
+        for ColumnSensitivity { column, tag, .. } in sensitive {
             if !settings.covers_tag(tag) {
                 continue;
             }

@@ -30,9 +30,8 @@ pub fn masked_detector_tags(
     detect: &dyn ValueDetector,
 ) -> BTreeSet<usize> {
     let is_masked = |tag: &Tag| {
-        let tagged = columns
-            .iter()
-            .map(|column| ColumnSensitivity { column: column.clone(), tag: tag.clone() });
+        let tagged =
+            columns.iter().map(|column| ColumnSensitivity::new(column.clone(), tag.clone()));
         // C5: if a rule cannot be evaluated, hide the value.
         policies
             .masks(subject, context, &tagged.collect::<Vec<_>>())

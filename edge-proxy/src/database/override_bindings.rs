@@ -102,6 +102,7 @@ mod tests {
             },
             tag: None,
             other_tags: [].into(),
+            keys: Default::default(),
             confidence_percent: 100,
             reason: String::new(),
             source: ClassificationSource::Override,

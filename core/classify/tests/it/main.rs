@@ -3,6 +3,7 @@
 mod categories;
 mod common;
 mod copies;
+mod document_keys;
 mod keys;
 mod look_alikes;
 mod scan;

@@ -21,6 +21,8 @@ use crate::access_summary::describe_mask_kind;
 const NAMED_SCOPES_MAX: usize = 32;
 /// A name that stands for any schema or table that no rule names.
 const ANY_NAME: &str = "writ_any";
+/// The mask of every document that is masked by key. A role's name must not depend on the keys.
+const ANY_KEYS: MaskKind = MaskKind::HarmlessKeys { keys: BTreeSet::new() };
 
 /// The reason that a role needs a column's real values.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,11 +31,25 @@ struct ColumnUse {
     mask: Option<MaskKind>,
     /// True if sessions may search by the real value.
     may_match: bool,
+    /// True if a column with this tag gets [`ANY_KEYS`] in place of `mask`, provided that it has harmless keys.
+    shows_keys: bool,
 }
 
 impl ColumnUse {
     /// The use of a column that the role must not read.
-    const NONE: Self = Self { mask: Some(MaskKind::Redact), may_match: false };
+    const NONE: Self = Self { mask: Some(MaskKind::Redact), may_match: false, shows_keys: false };
+
+    /// Returns true if the role reads a column with this use even if the column has no harmless keys.
+    fn reads_any_column(&self) -> bool {
+        self.may_match || self.mask != Some(MaskKind::Redact)
+    }
+
+    /// Returns the use of a tag on one column.
+    fn for_column(&self, column: &ColumnSensitivity) -> Self {
+        let shows_keys = self.shows_keys && !column.harmless_keys.is_empty();
+        let mask = if shows_keys { Some(ANY_KEYS) } else { self.mask.clone() };
+        Self { mask, may_match: self.may_match, shows_keys: false }
+    }
 
     /// Returns the use of a column that has the tags of both uses, as policy combines them.
     fn combine(self, other: Self) -> Self {
@@ -43,6 +59,7 @@ impl ColumnUse {
             (Some(own_mask), Some(other_mask)) => Self {
                 mask: Some(own_mask.combine(other_mask)),
                 may_match: self.may_match && other.may_match,
+                shows_keys: false,
             },
         }
     }
@@ -86,12 +103,18 @@ impl MaskEvaluator<'_> {
     pub fn access_for_session(&self, masks: &ColumnMasks) -> Result<ColumnAccess, Denial> {
         // Most sessions read no sensitive column, and need no further questions.
         let is_unused = |column| self.use_under_masks(masks, column) == ColumnUse::NONE;
-        if self.policies.masks_depend_only_on_tags()
-            && tags_by_column(self.sensitive).into_keys().all(is_unused)
-        {
+        let reads_nothing = tags_by_column(self.sensitive).into_keys().all(is_unused);
+        if reads_nothing && self.policies.masks_depend_only_on_tags() {
             return Ok(ColumnAccess::default());
         }
-        self.access_for_any_schema(masks)
+
+        // Most databases have no document that is masked by key, and need no role for that alone.
+        let access = self.access_for_any_schema(masks)?;
+        let mut uses = access.0.values().flat_map(BTreeMap::values);
+        if reads_nothing && !uses.any(ColumnUse::reads_any_column) {
+            return Ok(ColumnAccess::default());
+        }
+        Ok(access)
     }
 
     /// Like [`Self::access_for_session`], but also covers tags that no column has yet.
@@ -102,7 +125,7 @@ impl MaskEvaluator<'_> {
         let columns = tags_by_column(self.sensitive);
         let known_tags = DETECTED_TAGS.into_iter().chain([UNCLASSIFIED]);
         let mut tags: BTreeSet<Tag> = known_tags.filter_map(|tag| tag.parse().ok()).collect();
-        tags.extend(columns.values().flatten().copied().cloned());
+        tags.extend(columns.values().flatten().map(|it| it.tag.clone()));
 
         // A scope sorts before the scopes inside it, so each is compared with what it would inherit.
         let mut access = ColumnAccess::default();
@@ -117,7 +140,7 @@ impl MaskEvaluator<'_> {
         for (column, column_tags) in columns {
             let real_use = self.use_under_masks(masks, column);
             if access.use_of(column, &column_tags) != real_use {
-                let uses = column_tags.into_iter().map(|tag| (tag.clone(), real_use.clone()));
+                let uses = column_tags.into_iter().map(|it| (it.tag.clone(), real_use.clone()));
                 access.0.insert(path_of(column), uses.collect());
             }
         }
@@ -130,11 +153,12 @@ impl MaskEvaluator<'_> {
         let of_relation = masks.masks_of_relation(&column.schema, &column.relation);
         let mask = match of_relation.and_then(|masks| masks.get(&column.column)) {
             None => None,
+            Some(ColumnMask { kind: MaskKind::HarmlessKeys { .. }, .. }) => Some(ANY_KEYS),
             Some(mask) if (engine.computes_mask)(&mask.kind) => Some(mask.kind.clone()),
             Some(_) => Some(MaskKind::Redact),
         };
         let may_match = engine.has_match_filters && masks.may_match_real_values(column);
-        ColumnUse { mask, may_match }
+        ColumnUse { mask, may_match, shows_keys: false }
     }
 
     /// Returns the database, and those of its schemas and tables whose masks a rule may set by name.
@@ -161,13 +185,21 @@ impl MaskEvaluator<'_> {
         for (number, tag) in tags.iter().enumerate() {
             let column = format!("{ANY_NAME}_{number}");
             let column = ColumnRef { schema: name_at(0), relation: name_at(1), column };
-            probes.push(ColumnSensitivity { column, tag: tag.clone() });
+            probes.push(ColumnSensitivity::new(column, tag.clone()));
         }
 
         let masks = self.policies.masks(&self.subject, self.context, &probes)?;
+
+        // Policy is asked again as if the columns were documents. A column with a hand-made tag has no harmless keys.
+        for probe in probes.iter_mut().filter(|it| DETECTED_TAGS.contains(&it.tag.as_str())) {
+            probe.harmless_keys.insert(ANY_NAME.to_owned());
+        }
+        let document_masks = self.policies.masks(&self.subject, self.context, &probes)?;
+
         let mut uses = TagUses::new();
-        for ColumnSensitivity { column, tag } in probes {
-            let column_use = self.use_under_masks(&masks, &column);
+        for ColumnSensitivity { column, tag, .. } in probes {
+            let shows_keys = self.use_under_masks(&document_masks, &column).mask == Some(ANY_KEYS);
+            let column_use = ColumnUse { shows_keys, ..self.use_under_masks(&masks, &column) };
             if column_use != ColumnUse::NONE {
                 uses.insert(tag, column_use);
             }
@@ -195,9 +227,12 @@ impl ColumnAccess {
     pub fn masks(&self, sensitive: &[ColumnSensitivity]) -> ColumnMasks {
         let mut masks = ColumnMasks::default();
         for (column, tags) in tags_by_column(sensitive) {
-            let ColumnUse { mask, may_match } = self.use_of(column, &tags);
-            if let (Some(kind), Some(&tag)) = (mask, tags.last()) {
-                let mask = ColumnMask { kind, tag: tag.clone() };
+            let ColumnUse { mask, may_match, .. } = self.use_of(column, &tags);
+            if let (Some(mut kind), Some(main)) = (mask, tags.last()) {
+                if kind == ANY_KEYS {
+                    kind = MaskKind::showing_keys(main.harmless_keys.clone());
+                }
+                let mask = ColumnMask { kind, tag: main.tag.clone() };
                 masks.insert(&column.schema, &column.relation, &column.column, mask);
                 masks.set_may_match_real_values(column.clone(), may_match);
             }
@@ -221,10 +256,12 @@ impl ColumnAccess {
         let mut parts = Vec::new();
         for (scope, uses) in &self.0 {
             let describe =
-                |it: &ColumnUse| (*it != ColumnUse::NONE && is_listed(it)).then(|| it.describe());
+                |it: &ColumnUse| (it.reads_any_column() && is_listed(it)).then(|| it.describe());
             let place =
                 if scope.is_empty() { String::new() } else { format!(" in {}", scope.join(".")) };
-            for (purpose, tags) in group_tags(uses, describe) {
+            for (purpose, tags) in
+                group_tags(uses, describe).into_iter().chain(group_documents(uses))
+            {
                 parts.push(format!("{tags}{place} {purpose}"));
             }
         }
@@ -237,9 +274,13 @@ impl ColumnAccess {
     pub(super) fn short_digest(&self) -> String {
         let mut digest = DigestBuilder::new("writ column access 1");
         for (scope, uses) in &self.0 {
-            let encode =
-                |it: &ColumnUse| Some(serde_json::json!([it.mask, it.may_match]).to_string());
-            let groups = group_tags(uses, encode).into_iter().flat_map(<[String; 2]>::from);
+            // The digest of a column's scope also says that the column is not readable.
+            let encode = |it: &ColumnUse| {
+                let is_encoded = it.reads_any_column() || !it.shows_keys;
+                is_encoded.then(|| serde_json::json!([it.mask, it.may_match]).to_string())
+            };
+            let groups = group_tags(uses, encode).into_iter().chain(group_documents(uses));
+            let groups = groups.flat_map(<[String; 2]>::from);
             digest.field(scope).field(&Vec::from_iter(groups));
         }
 
@@ -252,14 +293,16 @@ impl ColumnAccess {
         (0..=path.len()).rev().find_map(|length| self.0.get(path.get(..length)?))
     }
 
-    fn use_of(&self, column: &ColumnRef, tags: &[&Tag]) -> ColumnUse {
+    fn use_of(&self, column: &ColumnRef, tags: &[&ColumnSensitivity]) -> ColumnUse {
         if self.is_empty() {
             return ColumnUse::NONE;
         }
 
         let uses = self.uses_at(&path_of(column));
-        let use_of_tag =
-            |tag: &&Tag| uses.and_then(|uses| uses.get(*tag)).cloned().unwrap_or(ColumnUse::NONE);
+        let use_of_tag = |entry: &&ColumnSensitivity| {
+            let tag_use = uses.and_then(|uses| uses.get(&entry.tag));
+            tag_use.map_or(ColumnUse::NONE, |it| it.for_column(entry))
+        };
         tags.iter().map(use_of_tag).reduce(ColumnUse::combine).unwrap_or(ColumnUse::NONE)
     }
 }
@@ -269,11 +312,13 @@ fn path_of(column: &ColumnRef) -> Vec<String> {
 }
 
 /// Returns the tags of each sensitive column outside the system catalogs, on which Writ grants nothing.
-fn tags_by_column(sensitive: &[ColumnSensitivity]) -> BTreeMap<&ColumnRef, Vec<&Tag>> {
-    let mut columns: BTreeMap<&ColumnRef, Vec<&Tag>> = BTreeMap::new();
-    for ColumnSensitivity { column, tag } in sensitive {
-        if !writ_model::config::DatabaseEngine::is_catalog_schema(&column.schema) {
-            columns.entry(column).or_default().push(tag);
+fn tags_by_column(
+    sensitive: &[ColumnSensitivity],
+) -> BTreeMap<&ColumnRef, Vec<&ColumnSensitivity>> {
+    let mut columns: BTreeMap<&ColumnRef, Vec<&ColumnSensitivity>> = BTreeMap::new();
+    for entry in sensitive {
+        if !writ_model::config::DatabaseEngine::is_catalog_schema(&entry.column.schema) {
+            columns.entry(&entry.column).or_default().push(entry);
         }
     }
     columns
@@ -291,6 +336,11 @@ fn group_tags(
         }
     }
     groups.into_iter().map(|(label, tags)| (label, abbreviate_tags(&tags))).collect()
+}
+
+/// Like [`group_tags`], for the tags whose documents are masked by key.
+fn group_documents(uses: &TagUses) -> Vec<(String, String)> {
+    group_tags(uses, |it| it.shows_keys.then(|| "in JSON, to mask it by key".to_owned()))
 }
 
 /// Lists tags, with `pii.*` in place of all detected tags of that family.

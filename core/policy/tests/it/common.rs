@@ -127,6 +127,7 @@ pub(crate) fn facts(
 
 pub(crate) fn sensitivity(relation: &str, column: &str, tag: &str) -> ColumnSensitivity {
     ColumnSensitivity {
+        harmless_keys: [].into(),
         column: ColumnRef {
             schema: "public".to_owned(),
             relation: relation.to_owned(),

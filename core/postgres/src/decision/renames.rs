@@ -4,7 +4,10 @@
 use writ_decision::OLD_NAME_RETENTION;
 use writ_decision::renames::{explain_override_change, renamed_column_ref};
 use writ_model::facts::RenamedRelation;
-use writ_model::{ColumnMasks, ColumnRef, Denial, OpaqueReason, Relation, StatementFacts};
+use writ_model::mask::ColumnMask;
+use writ_model::{
+    ColumnMasks, ColumnRef, Denial, MaskKind, OpaqueReason, Relation, StatementFacts,
+};
 use writ_policy::session::PolicyContext;
 use writ_policy::{ColumnSensitivity, RequestContext};
 
@@ -48,8 +51,7 @@ impl DecisionRequest<'_> {
             if let Some(why) = self.explain_unsafe_name_reuse(relation, sensitivity, &new_column) {
                 return Some(why);
             }
-            let tag = sensitivity.tag.clone();
-            renamed_columns.push(ColumnSensitivity { column: new_column, tag });
+            renamed_columns.push(ColumnSensitivity { column: new_column, ..sensitivity.clone() });
         }
 
         // The tags survive, but a policy rule could still unmask them under the new names.
@@ -74,10 +76,12 @@ impl DecisionRequest<'_> {
         };
         let new_masks = masks_after_rename.masks_of_relation(&rename.schema, &rename.name);
 
-        for column in old_masks.keys() {
+        let shows_keys = |mask: &ColumnMask| matches!(mask.kind, MaskKind::HarmlessKeys { .. });
+        for (column, old_mask) in old_masks {
             let renamed = renamed_column_ref(rename, column);
+            let new_mask = new_masks.and_then(|masks| masks.get(renamed.column.as_str()));
             let is_still_masked =
-                new_masks.is_some_and(|masks| masks.contains_key(renamed.column.as_str()));
+                new_mask.is_some_and(|it| shows_keys(old_mask) || !shows_keys(it));
             if !is_still_masked {
                 return Some(format!(
                     "policy would unmask {schema}.{name}.{column} under the name {renamed}"

@@ -8,7 +8,7 @@ use writ_model::lineage::{SourceColumn, ValueLineage};
 
 use super::{
     COLUMNS_MAX, FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope,
-    TracedColumn, hashes, is_column, masked,
+    TracedColumn, documents, hashes, is_column, masked,
 };
 use crate::names::scope::SYSTEM_COLUMNS;
 use crate::syntax_tree::parse;
@@ -153,8 +153,11 @@ impl<'a> LineagePass<'a> {
         lineage: &mut LineageAccumulator,
     ) {
         let Some(expression) = &node.node else { return };
-        let is_traced =
-            self.checks_hashes && hashes::trace_operation(self, expression, scope, lineage);
+        let is_traced = if self.checks_hashes {
+            hashes::trace_operation(self, expression, scope, lineage)
+        } else {
+            self.masks.is_some() && documents::trace_operation(self, node, scope, lineage)
+        };
         if !is_traced {
             self.trace_by_kind(expression, scope, lineage);
         }
@@ -223,7 +226,7 @@ impl<'a> LineagePass<'a> {
                 self.trace_optional_expr(assignment.source.as_deref(), scope, lineage)
             }
             NodeEnum::AIndirection(access) => {
-                self.trace_document(access.arg.as_deref(), scope, lineage)
+                self.trace_optional_expr(access.arg.as_deref(), scope, lineage)
             }
 
             // These have the sources of all their elements.
@@ -253,25 +256,11 @@ impl<'a> LineagePass<'a> {
             pass.trace_optional_expr(operator.lexpr.as_deref(), scope, sum);
             pass.trace_optional_expr(operator.rexpr.as_deref(), scope, sum);
         };
-        let name = operator.name.last().and_then(parse::as_string);
-        if matches!(name, Some("->" | "->>" | "#>" | "#>>")) {
-            self.trace_document(operator.lexpr.as_deref(), scope, sum);
-            self.trace_optional_expr(operator.rexpr.as_deref(), scope, sum);
-        } else if masked::operator_keeps_masks_visible(operator) {
+        if masked::operator_keeps_masks_visible(operator) {
             trace_operands(self, sum);
         } else {
             masked::trace_predicate(self, sum, trace_operands);
         }
-    }
-
-    /// Adds a value of which the statement selects a key or an element.
-    fn trace_document(
-        &mut self,
-        document: Option<&'a Node>,
-        scope: &LineageScope<'a, '_>,
-        sum: &mut LineageAccumulator,
-    ) {
-        masked::trace_hiding_operand(self, document, scope, sum, masked::is_redacted_document);
     }
 
     /// Adds the arguments of COALESCE to `sum`. It would replace a mask that is NULL with a value that looks real.

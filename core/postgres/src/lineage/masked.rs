@@ -14,6 +14,7 @@ use super::expression::push_from_item_columns;
 use super::helpers::is_column;
 use super::{
     LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn, ViewExpansion,
+    documents,
 };
 use crate::mask_sql::{mask, mask_expressions};
 use crate::names::search_path::NameContext;
@@ -24,7 +25,7 @@ use crate::syntax_tree::parse;
 #[rustfmt::skip]
 const MASK_PRESERVING_FUNCTIONS: &[&str] = &[
     "json_agg", "json_object_agg", "to_json", "to_jsonb", "row_to_json", "array_to_json", "json_build_array", "json_build_object",
-    "json_object", "json_extract_path", "json_extract_path_text", "json_insert", "json_populate_record", "json_pretty",
+    "json_object", "json_insert", "json_populate_record", "json_pretty",
     "json_set", "json_strip_nulls", "array_to_string", "unnest", "first_value", "lag", "last_value", "lead", "nth_value",
     "btrim", "concat", "concat_ws", "encode", "format", "initcap", "left", "lower", "lpad", "ltrim", "quote_ident",
     "quote_literal", "quote_nullable", "regexp_replace", "replace", "right", "rpad", "rtrim", "split_part", "substr",
@@ -85,6 +86,8 @@ pub(crate) fn find_computations_on_masks(
             Some(
                 hash_pass.hash_misuses.get(&source).copied().unwrap_or(MaskMisuse::HashComputation),
             )
+        } else if matches!(mask.kind, MaskKind::HarmlessKeys { .. }) {
+            Some(MaskMisuse::HiddenKey)
         } else {
             mask_expressions::is_constant(&mask).then(|| MaskMisuse::of_constant(&mask))
         };
@@ -200,11 +203,6 @@ pub(super) fn trace_hiding_operand<'a>(
     sum.add(&part.into_lineage(false));
 }
 
-/// Returns true for a document whose mask has no keys, so that every key is a false NULL.
-pub(super) fn is_redacted_document(column: &Column, mask: &ColumnMask) -> bool {
-    matches!(column.type_name.as_str(), "json" | "jsonb") && mask_expressions::is_constant(mask)
-}
-
 /// Adds the argument of `IS NULL` or `count`. The result is true if the mask is NULL exactly when the value is.
 pub(super) fn trace_null_test<'a>(
     pass: &mut LineagePass<'a>,
@@ -275,6 +273,9 @@ pub(super) fn trace_call<'a>(
 ) {
     let name = call.funcname.last().and_then(parse::as_string).unwrap_or_default();
     let mut inputs = trace_call_inputs(pass, name, call, scope);
+    if documents::looks_into_document(name, preserves_masks(name, call)) {
+        inputs.mark_if_document(pass);
+    }
 
     // A function is flagged unless masks stay recognizable in its result. With DISTINCT it is
     // flagged even then, because equal masks are merged.
@@ -292,6 +293,11 @@ pub(super) fn trace_call<'a>(
     let is_identity = false;
     sum.add(&inputs.into_lineage(is_identity));
     pass.trace_indirect_use(IndirectUse::Filter, call.agg_filter.as_deref(), scope);
+    if !call.agg_within_group {
+        for key in &call.agg_order {
+            pass.trace_indirect_use(IndirectUse::Order, Some(key), scope);
+        }
+    }
 
     // Equal masks make all rows of a window peers, so its sort keys count as grouping keys.
     if let Some(window) = &call.over {

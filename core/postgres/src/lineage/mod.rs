@@ -77,6 +77,8 @@ pub(crate) struct LineagePass<'a> {
     checks_hashes: bool,
     /// The reasons, other than the usual one, that this pass has found a use of a hash to be wrong.
     hash_misuses: BTreeMap<SourceColumn, MaskMisuse>,
+    /// True while the pass is in a view's definition, of which a statement may use only some columns.
+    is_in_view: bool,
     pub(crate) lineage: Lineage,
     depth: usize,
     steps: usize,
@@ -116,6 +118,7 @@ impl<'a> LineagePass<'a> {
             matched_filters: None,
             checks_hashes: false,
             hash_misuses: BTreeMap::new(),
+            is_in_view: false,
             lineage: Lineage::default(),
             depth: 0,
             steps: 0,
@@ -155,6 +158,7 @@ impl<'a> LineagePass<'a> {
         pass.masks = self.masks;
         pass.matched_filters = self.matched_filters;
         pass.checks_hashes = self.checks_hashes;
+        pass.is_in_view = true;
         pass.depth = self.depth + 1;
         pass.steps = self.steps;
         let columns = pass.trace_select(&query, None);
@@ -545,6 +549,7 @@ impl<'a> LineagePass<'a> {
                 push_from_item(scope, function.alias.as_ref(), FromItemColumns::Any);
             }
             _ => {
+                self.trace_indirect_use(IndirectUse::Filter, Some(node), scope);
                 self.lineage.partial = true;
                 push_from_item(scope, None, FromItemColumns::Any);
             }
@@ -695,6 +700,7 @@ impl<'a> LineagePass<'a> {
 mod accumulator;
 pub(crate) mod assignments;
 mod blocks;
+mod documents;
 mod expression;
 mod hashes;
 mod helpers;

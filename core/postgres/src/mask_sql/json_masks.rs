@@ -2,10 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use crate::mask_sql::mask_expressions::{MaskInput, op, quote_literal};
+use writ_model::mask::DocumentKeys;
+
+use crate::mask_sql::mask_expressions::{MaskInput, is_json, op, quote_literal};
 
 /// The JSON value that replaces a masked value.
 const REDACTED_JSON: &str = "'\"***\"'";
+/// The key that stands for all other keys of an object that is masked by key. It is there even if there are none.
+const OTHER_KEYS: &str = "***";
+/// The maximum length of a value under a harmless key, in bytes. A longer one is masked.
+const SHOWN_VALUE_BYTES_MAX: usize = 2_048;
+/// The maximum length of an array under a harmless key. A longer one is masked.
+const SHOWN_ELEMENTS_MAX: usize = 1_000;
+/// Texts in a `json` document, each with its substitute while the document is masked. PostgreSQL stores escapes such as
+/// `\u0000` there, but fails when it looks up any key of such a document.
+const ESCAPE_SUBSTITUTES: [(&str, &str); 3] = [("~", "~t"), (r"\\", "~b"), (r"\u", "~u")];
 /// The maximum length of a document, in characters. Longer documents are redacted, which bounds the
 /// work.
 const DOCUMENT_CHARACTERS_MAX: usize = 1 << 20;
@@ -72,10 +83,7 @@ fn mask_paths(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -> String {
 /// Every path is evaluated on the original document, so that no expression has to repeat all
 /// earlier ones.
 fn path_to_mask_sql(value: &str, path: &[String]) -> String {
-    let array = |names: &[String]| {
-        let names: Vec<String> = names.iter().map(|n| quote_literal(n)).collect();
-        format!("ARRAY[{}]::pg_catalog.text[]", names.join(", "))
-    };
+    let array = |names: &[String]| text_array_sql(names.iter().map(String::as_str));
     let mut cases = String::new();
     for at in 1..path.len() {
         let Some(begin) = path.get(..at) else { continue };
@@ -86,4 +94,157 @@ fn path_to_mask_sql(value: &str, path: &[String]) -> String {
     let whole = array(path);
     let found = op(value, "#>", &whole);
     format!("CASE {cases}WHEN {found} IS NOT NULL THEN {whole} ELSE '{{}}'::pg_catalog.text[] END")
+}
+
+/// Builds a new document from the values at the harmless `keys`. The expression looks up only those keys, so that neither
+/// its result nor the row counts of its plan depend on any other (E3).
+pub(crate) fn harmless_keys_mask_sql(
+    column: &MaskInput<'_>,
+    keys: &BTreeSet<String>,
+) -> Option<String> {
+    let MaskInput { type_name, base, value, .. } = *column;
+    if !is_json(base) {
+        return None;
+    }
+
+    let mut document = value.to_owned();
+    let mut masked = KeyMask { base, keys }.value_sql("", 0);
+    if base == "json" {
+        document = replace_in_json_sql(&document, ESCAPE_SUBSTITUTES);
+        let reversed = ESCAPE_SUBSTITUTES.into_iter().rev();
+        masked =
+            replace_in_json_sql(&masked, reversed.map(|(text, substitute)| (substitute, text)));
+    }
+
+    // OFFSET 0 keeps the planner from repeating a value's expression in each of its uses.
+    Some(format!(
+        "(SELECT ({masked})::{type_name} FROM (SELECT {document} AS writ_value OFFSET 0) writ_level_0 \
+         WHERE writ_level_0.writ_value IS NOT NULL)"
+    ))
+}
+
+/// Returns a `json` value in whose text each first string is replaced by the second.
+fn replace_in_json_sql(
+    value: &str,
+    replacements: impl IntoIterator<Item = (&'static str, &'static str)>,
+) -> String {
+    let mut text = format!("({value})::pg_catalog.text");
+    for (old, new) in replacements {
+        let old = quote_escape_string(old);
+        let new = quote_escape_string(new);
+        text = format!("pg_catalog.replace({text}, {old}, {new})");
+    }
+    format!("({text})::pg_catalog.json")
+}
+
+/// Returns the steps that lead from `path` towards the harmless `keys`.
+pub(crate) fn steps_below<'k>(keys: &'k BTreeSet<String>, path: &str) -> BTreeSet<&'k str> {
+    keys.iter().filter_map(|key| DocumentKeys::step_below(path, key)).collect()
+}
+
+/// Returns the SQL of an array of strings.
+pub(crate) fn text_array_sql<'t>(texts: impl IntoIterator<Item = &'t str>) -> String {
+    let literals: Vec<String> = texts.into_iter().map(quote_literal).collect();
+    format!("ARRAY[{}]::pg_catalog.text[]", literals.join(", "))
+}
+
+/// The mask that shows the harmless keys of a document. The value at each depth is `writ_level_N.writ_value`.
+struct KeyMask<'a> {
+    /// `json` or `jsonb`, which is also the prefix of the type's functions.
+    base: &'a str,
+    keys: &'a BTreeSet<String>,
+}
+
+impl KeyMask<'_> {
+    /// Masks the value at `path`, which has `depth` steps. A value of another form than the classifier saw is redacted.
+    fn value_sql(&self, path: &str, depth: usize) -> String {
+        let base = self.base;
+        let value = format!("writ_level_{depth}.writ_value");
+        let has_type = |name: &str| {
+            op(&format!("pg_catalog.{base}_typeof({value})"), "=", &quote_literal(name))
+        };
+
+        let mut steps = steps_below(self.keys, path);
+        let array = if steps.remove(DocumentKeys::ELEMENT) {
+            self.array_sql(path, depth)
+        } else {
+            self.redacted_sql()
+        };
+        let object = if steps.is_empty() {
+            self.redacted_sql()
+        } else {
+            self.object_sql(path, depth, &steps)
+        };
+
+        let is_shown = if self.keys.contains(path) {
+            let length = format!("pg_catalog.octet_length(({value})::pg_catalog.text)");
+            op(&length, "<=", &SHOWN_VALUE_BYTES_MAX.to_string())
+        } else {
+            has_type("null")
+        };
+
+        format!(
+            "CASE WHEN {} THEN {object} WHEN {} THEN {array} WHEN {is_shown} THEN {value} ELSE {} END",
+            has_type("object"),
+            has_type("array"),
+            self.redacted_sql()
+        )
+    }
+
+    /// Masks the object at `path`, of which the keys `names` are shown.
+    fn object_sql(&self, path: &str, depth: usize, names: &BTreeSet<&str>) -> String {
+        let level = format!("writ_level_{}", depth + 1);
+        let is_key = |name: &str| op(&format!("{level}.writ_key"), "=", &quote_literal(name));
+
+        // All keys without keys below them have the same mask.
+        let mut cases = format!("WHEN {} THEN {}", is_key(OTHER_KEYS), self.redacted_sql());
+        let mut scalar = self.redacted_sql();
+        for name in names {
+            let child_path = DocumentKeys::child_path(path, name);
+            let masked = self.value_sql(&child_path, depth + 1);
+            if steps_below(self.keys, &child_path).is_empty() {
+                scalar = masked;
+            } else {
+                cases.push_str(&format!(" WHEN {} THEN {masked}", is_key(name)));
+            }
+        }
+
+        let listed = text_array_sql(names.iter().copied().chain([OTHER_KEYS]));
+        let entry = op(&format!("writ_level_{depth}.writ_value"), "->", "writ_keys.writ_key");
+        format!(
+            "(SELECT pg_catalog.{}_object_agg({level}.writ_key, CASE {cases} ELSE {scalar} END) \
+             FROM (SELECT writ_keys.writ_key, {entry} AS writ_value \
+             FROM pg_catalog.unnest({listed}) AS writ_keys(writ_key) OFFSET 0) {level} \
+             WHERE {} OR {level}.writ_value IS NOT NULL)",
+            self.base,
+            is_key(OTHER_KEYS)
+        )
+    }
+
+    /// Masks each element of the array at `path`.
+    fn array_sql(&self, path: &str, depth: usize) -> String {
+        let base = self.base;
+        let array = format!("writ_level_{depth}.writ_value");
+        let level = format!("writ_level_{}", depth + 1);
+        let element =
+            self.value_sql(&DocumentKeys::child_path(path, DocumentKeys::ELEMENT), depth + 1);
+
+        let length = format!("pg_catalog.{base}_array_length({array})");
+        format!(
+            "CASE WHEN {} THEN {} ELSE (SELECT COALESCE(pg_catalog.{base}_agg({element} ORDER BY {level}.writ_place), \
+             '[]'::pg_catalog.{base}) FROM pg_catalog.{base}_array_elements({array}) \
+             WITH ORDINALITY AS {level}(writ_value, writ_place)) END",
+            op(&length, ">", &SHOWN_ELEMENTS_MAX.to_string()),
+            self.redacted_sql()
+        )
+    }
+
+    fn redacted_sql(&self) -> String {
+        format!("{REDACTED_JSON}::pg_catalog.{}", self.base)
+    }
+}
+
+/// Returns a condition that is true if a document contains a mask, at any depth.
+pub(crate) fn contains_mask_sql(document: &str) -> String {
+    op(&format!("pg_catalog.strpos(({document})::pg_catalog.text, {REDACTED_JSON})"), ">", "0")
 }

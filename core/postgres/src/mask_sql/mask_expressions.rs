@@ -60,6 +60,11 @@ pub(crate) fn is_text(type_name: &str) -> bool {
     matches!(base, "text" | "character varying" | "character" | "bpchar" | "name" | "citext")
 }
 
+/// Returns true for `json` and `jsonb`.
+pub(crate) fn is_json(type_name: &str) -> bool {
+    matches!(type_name, "json" | "jsonb")
+}
+
 /// The redacted value of an array.
 const EMPTY_ARRAY: &str = "{}";
 
@@ -207,6 +212,7 @@ fn mask_sql_for_kind(column: &MaskInput<'_>, kind: &MaskKind) -> Option<String> 
         MaskKind::Noise { percent } => hmac_masks::noise_mask_sql(column, *percent),
         MaskKind::Shift { days } => hmac_masks::date_shift_mask_sql(column, *days),
         MaskKind::Json { paths } => json_masks::json_mask_sql(column, paths),
+        MaskKind::HarmlessKeys { keys } => json_masks::harmless_keys_mask_sql(column, keys),
         MaskKind::SqlText => unkeyed_masks::sql_text_mask_sql(column),
     }
 }

@@ -40,6 +40,11 @@ impl Analyzer<'_> {
             return;
         }
 
+        let masked = relation.map(|it| self.write_target_masks(it)).unwrap_or_default();
+        if let Some(relation) = relation {
+            self.rewriter.refuse_document_updates(targets, relation, entry, &masked);
+        }
+
         // Record the reads. `analyze_assignment` does not count `SET a = a` as a read, whereas
         // `children` visits the whole expression.
         for target in targets.iter_mut() {
@@ -52,7 +57,6 @@ impl Analyzer<'_> {
         }
 
         let Some(relation) = relation else { return };
-        let masked = self.write_target_masks(relation);
         omission::omit_mask_assignments(
             &mut self.rewriter,
             targets,

@@ -96,7 +96,7 @@ impl BasisInputs<'_> {
     fn add_classifications(&self, reached: &CatalogDependencies<'_>, parts: &mut UnorderedDigest) {
         let names: HashSet<(&str, &str)> =
             reached.relations.values().map(|r| (r.schema.as_str(), r.name.as_str())).collect();
-        for ColumnSensitivity { column, tag } in self.sensitive {
+        for ColumnSensitivity { column, tag, .. } in self.sensitive {
             if names.contains(&(column.schema.as_str(), column.relation.as_str())) {
                 parts
                     .insert(DigestBuilder::new("classification").field(column).field(tag.as_str()));

@@ -1,7 +1,7 @@
 //! Detects when a session retains values from columns that its principal may no longer see.
 
 use writ_model::mask::ColumnMask;
-use writ_model::{ColumnRef, Relation, StatementFacts};
+use writ_model::{ColumnRef, MaskKind, Relation, StatementFacts};
 
 use crate::gate::RetainedColumn;
 use crate::policy_gate::StatementEvaluator;
@@ -34,7 +34,7 @@ impl StatementEvaluator {
         match relation.zip(column) {
             Some((relation, column)) => {
                 let mask = self.current_mask(relation, &column.name);
-                mask.is_some() && mask != taken.mask
+                mask.is_some() && mask != taken.mask && !only_adds_keys(taken.mask.as_ref(), mask)
             }
             // The column was dropped, so its current mask cannot be evaluated.
             None => taken.sensitive && taken.mask.is_none() && self.has_masked_data(),
@@ -52,6 +52,13 @@ impl StatementEvaluator {
     pub(super) fn has_masked_data(&self) -> bool {
         self.scope.masks.as_ref().map_or(true, |masks| masks.masks_non_system_column())
     }
+}
+
+/// Returns true if a document is now masked by key, and shows all that it showed before.
+fn only_adds_keys(before: Option<&ColumnMask>, now: Option<ColumnMask>) -> bool {
+    let (Some(before), Some(now)) = (before, now) else { return false };
+    matches!(now.kind, MaskKind::HarmlessKeys { .. })
+        && now.kind.combine(before.kind.clone()) == before.kind
 }
 
 fn column_ref(relation: &Relation, column: &str) -> ColumnRef {

@@ -214,6 +214,11 @@ fn with_added_tags_of(
         found.filter(|tag| tag.as_str() != UNCLASSIFIED && Some(*tag) != known.tag.as_ref());
 
     merged.other_tags.extend(added.cloned());
+
+    // A column that was sensitive as a whole stays so.
+    if finding.tag == known.tag || !known.keys.has_no_harmless_key() {
+        merged.keys.merge(&finding.keys);
+    }
     merged
 }
 
@@ -241,6 +246,7 @@ fn classify_unsampled_column(
         column: column_ref(relation, column),
         tag: closed.then(|| UNCLASSIFIED.parse().ok()).flatten(),
         other_tags: [].into(),
+        keys: Default::default(),
         confidence_percent: 0,
         reason: "not sampled yet".to_owned(),
         source: ClassificationSource::Detected,
@@ -326,6 +332,13 @@ impl DatabaseFindings {
                         finding.confidence_percent =
                             of_table.confidence_percent.max(CONCLUSIVE_PERCENT_MIN);
                         finding.reason = "the table that it is a partition of holds it".to_owned();
+                        self.revision += 1;
+                    }
+
+                    // A key is shown only if it is harmless in every partition, however few rows one has.
+                    let own_keys = finding.keys.harmless.clone();
+                    finding.keys.merge(&of_table.keys);
+                    if finding.keys.harmless != own_keys {
                         self.revision += 1;
                     }
                 }

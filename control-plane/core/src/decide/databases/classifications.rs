@@ -242,6 +242,7 @@ fn override_events(
         column: column.clone(),
         tag: tag.cloned(),
         other_tags: [].into(),
+        keys: Default::default(),
         confidence_percent: 100,
         reason: reason.to_owned(),
         source: ClassificationSource::Override,

@@ -11,6 +11,7 @@ use super::{
     constant_text, raise_if_sql, strip_casts, strip_type_modifier,
 };
 use crate::analyzer::MaskRewriter;
+use crate::mask_sql::json_masks::contains_mask_sql;
 use crate::mask_sql::mask::{always_true_where, quote_ident};
 use crate::mask_sql::mask_expressions::{self, quote_literal};
 use crate::masking::client_values::{as_select_from_values, fill_placeholders, placeholder_number};
@@ -124,7 +125,9 @@ fn conflict_keys(conflict: &pb::OnConflictClause) -> Option<Vec<String>> {
 fn may_equal_mask(text: &str, mask: &str) -> bool {
     // Drivers write a date in their own format, and may write it in a time zone where it is the day before.
     let is_date = mask.starts_with("1900-01-01");
+    let is_json_string = mask.starts_with('"');
     mask_expressions::trim_padding(text) == mask
+        || (is_json_string && text.contains(mask))
         || (is_date && (text.contains("1900") || text.contains("1899")))
 }
 
@@ -206,8 +209,11 @@ fn build_cell_mask_tests(
         };
 
         // A new row has no old value to compute a mask from, so only the fixed text of a redaction
-        // can be recognized. A mask such as 0 is skipped, because the client may mean that value.
-        if mask.kind != MaskKind::Redact || assignment.could_mask_be_real_value() {
+        // can be recognized, also inside a document. A mask such as 0 is skipped, because the
+        // client may mean that value.
+        let is_document = mask_expressions::is_json(&column.type_name);
+        let is_recognizable = mask.kind == MaskKind::Redact || is_document;
+        if !is_recognizable || assignment.could_mask_be_real_value() {
             continue;
         }
         let Some(mask_text) = mask_expressions::redacted_text(column, mask) else { continue };
@@ -219,7 +225,11 @@ fn build_cell_mask_tests(
         placeholder_values.push(cell.clone());
 
         let value_sql = assignment.cast_to_column_type(&placeholder);
-        let equals_mask_sql = equals_mask_text_sql(&value_sql, &mask_text, &column.type_name);
+        let equals_mask_sql = if is_document {
+            contains_mask_sql(&value_sql)
+        } else {
+            equals_mask_text_sql(&value_sql, &mask_text, &column.type_name)
+        };
         tests.push(CellMaskTest { index, value_sql, equals_mask_sql });
     }
     tests

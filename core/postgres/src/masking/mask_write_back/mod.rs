@@ -10,6 +10,7 @@
 //! its column, so [`omission`] leaves it out, and the statement fails if one remains. A value that may differ between evaluations (a call, a subquery) is
 //! evaluated once, in its own subquery.
 
+mod documents;
 mod inserts;
 pub(crate) mod omission;
 
@@ -33,6 +34,8 @@ use crate::syntax_tree::visitor::{Visitor, visit_node_children};
 pub const MASK_INSERT_ERROR: &str = "writ: masks would be stored as data";
 /// The text in PostgreSQL's invalid-value error when it rejects a mask that the edge could not omit.
 pub const MASK_OVERWRITE_ERROR: &str = "writ: a mask would overwrite a real value";
+/// The text in PostgreSQL's invalid-value error when it rejects a changed copy of a masked document.
+pub const DOCUMENT_OVERWRITE_ERROR: &str = "writ: a masked copy would overwrite a real document";
 /// The alias of the subquery that supplies the values to compare.
 const NEW_VALUES_ALIAS: &str = "writ_given";
 
@@ -240,6 +243,7 @@ impl MaskRewriter<'_> {
             return;
         }
 
+        self.guard_document_keys(targets, relation, masked);
         let assignments = masked_assignments(targets, relation, entry, masked);
         let extent = SetListExtent::from_set_list(resolver.catalog, targets, relation);
         self.guard_masked_assignments(targets, &assignments, &entry.alias, extent);
@@ -583,6 +587,10 @@ fn write_back_guard_sql(
     let mask_may_be_real_data = assignment.could_mask_be_real_value();
     if mask_may_be_real_data && extent == SetListExtent::OneColumn {
         return None;
+    }
+
+    if mask_expressions::is_json(&assignment.column.type_name) && !mask_may_be_real_data {
+        return Some(documents::guard_sql(assignment, &value, alias));
     }
 
     // Keeping the old value would read the column, and SQL for a constant mask must never do that.

@@ -4,7 +4,9 @@
 use writ_enforcement::DiagnosticMessage;
 use writ_model::StatementKind;
 use writ_model::sqlstate::{self, SqlState};
-use writ_postgres::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR, MaskWriteBack};
+use writ_postgres::{
+    DOCUMENT_OVERWRITE_ERROR, MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR, MaskWriteBack,
+};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::masking::MaskingState;
@@ -224,6 +226,13 @@ pub(in crate::session) fn masked_row_rejected_error(body: &[u8]) -> Option<Diagn
             sqlstate::REFUSED,
             "the statement would overwrite a real value with its mask",
             "leave the masked columns out of the SET list, or supply real values; to store 0, false or NULL, update that column alone, as in SET total = (SELECT 0)",
+        ));
+    }
+    if has(DOCUMENT_OVERWRITE_ERROR) {
+        return Some(DiagnosticMessage::error(
+            sqlstate::REFUSED,
+            "the statement would overwrite a real document with a copy that lacks its masked keys",
+            "leave the column out, or change one key of a jsonb column, as in SET settings['beta'] = 'true'; to replace a document on purpose, store '{}' first",
         ));
     }
     has(MASK_INSERT_ERROR).then(|| {

@@ -96,7 +96,7 @@ fn replay_decision(
         label: None,
     };
     let used =
-        facts.tagged_columns().map(|(column, tag)| ColumnSensitivity { column, tag: tag.clone() });
+        facts.tagged_columns().map(|(column, tag)| ColumnSensitivity::new(column, tag.clone()));
     let used = Vec::from_iter(used);
     let found = facts.to_statement_facts().expect("known");
     let asker = PolicyContext { policies: &state.policies, subject, context: &context, session };

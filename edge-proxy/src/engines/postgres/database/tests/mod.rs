@@ -164,6 +164,7 @@ fn email_classifier(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
                 .any(|value| value.contains('@'))
                 .then(|| "pii.email".parse().expect("a tag")),
             other_tags: [].into(),
+            keys: Default::default(),
             confidence_percent: 90,
             reason: "has an @".to_owned(),
             source: ClassificationSource::Detected,

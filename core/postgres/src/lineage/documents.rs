@@ -1,0 +1,358 @@
+//! Finds the uses of a masked JSON document that would give a false NULL, or falsely no rows (E10).
+//!
+//! A constant path to a harmless key gives the real value, so its result has no masked source. Every other look into a
+//! document that is redacted or masked by key counts as a computation on the mask.
+
+use std::collections::BTreeSet;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use serde_json::Value;
+use writ_model::lineage::{IndirectUse, SourceColumn};
+use writ_model::mask::{ColumnMask, DocumentKeys};
+use writ_model::{Column, ColumnRef, MaskKind};
+
+use super::helpers::is_column;
+use super::masked::{self, find_masked_column};
+use super::{LineageAccumulator, LineagePass, LineageScope};
+use crate::mask_sql::json_masks::steps_below;
+use crate::mask_sql::mask_expressions::{is_constant, is_json};
+use crate::syntax_tree::parse;
+
+/// A chain of lookups, such as `doc->'a'->>'b'`, `doc #> '{a,b}'` or `doc['a']['b']`.
+struct KeyAccess<'a> {
+    document: &'a Node,
+    /// The path, as in [`DocumentKeys`], or `None` unless each step is a constant that a mask could show.
+    path: Option<String>,
+    /// The expressions of the steps.
+    operands: Vec<&'a Node>,
+    /// True if the result is text, and not JSON.
+    is_text: bool,
+}
+
+/// One lookup of such a chain.
+struct Lookup<'a> {
+    document: &'a Node,
+    operands: Vec<&'a Node>,
+    steps: Option<Vec<&'a str>>,
+    is_text: bool,
+}
+
+/// Adds a lookup or a test of a document to `sum`. Returns false for any other expression, which the usual rules cover.
+pub(super) fn trace_operation<'a>(
+    pass: &mut LineagePass<'a>,
+    node: &'a Node,
+    scope: &LineageScope<'a, '_>,
+    sum: &mut LineageAccumulator,
+) -> bool {
+    if parse_lookup(node).is_some() {
+        parse_access(node).trace_value(pass, scope, sum);
+        return true;
+    }
+
+    // The paths of JSON_VALUE, JSON_QUERY, JSON_EXISTS and JSON_TABLE are not followed.
+    let document = match &node.node {
+        Some(NodeEnum::JsonFuncExpr(call)) => call.context_item.as_deref(),
+        Some(NodeEnum::JsonTable(table)) => table.context_item.as_deref(),
+        Some(NodeEnum::AExpr(test)) if is_document_test(test) => {
+            let Some(tested) = test.lexpr.as_deref() else { return false };
+            masked::trace_predicate(pass, sum, |pass, sum| {
+                parse_access(tested).trace_test(test, pass, scope, sum);
+            });
+            return true;
+        }
+        _ => return false,
+    };
+
+    let mut part = LineageAccumulator::new();
+    pass.trace_optional_expr(document.and_then(|it| it.raw_expr.as_deref()), scope, &mut part);
+    part.mark_if_document(pass);
+    sum.add(&part.into_lineage(false));
+    true
+}
+
+/// Returns true if the result of the function `name` depends on the keys or the form of a document.
+pub(super) fn looks_into_document(name: &str, preserves_masks: bool) -> bool {
+    name.starts_with("json") && (!preserves_masks || name.ends_with("_populate_record"))
+}
+
+impl LineageAccumulator {
+    /// Marks the value as computed if it comes from a document that lacks keys. The statement looks into it at a path
+    /// that is hidden or unknown.
+    pub(super) fn mark_if_document(&mut self, pass: &mut LineagePass<'_>) {
+        for source in &mut self.sources {
+            let column = SourceColumn { column: source.column.saturating_abs(), ..*source };
+            if find_masked_column(pass, column).and_then(shown_keys).is_none() {
+                continue;
+            }
+
+            *source = column;
+            self.aggregate = true;
+            // The mark would be lost beside an unknown value, and in ORDER BY.
+            if !pass.is_in_view {
+                pass.lineage.uses.push((IndirectUse::Group, column));
+            }
+        }
+    }
+}
+
+/// Returns the keys that the mask of a JSON column shows, or `None` if the mask removes no key.
+fn shown_keys((_, column, mask): (ColumnRef, &Column, ColumnMask)) -> Option<BTreeSet<String>> {
+    if !is_json(column.type_name.trim_end_matches("[]")) {
+        return None;
+    }
+
+    match mask.kind {
+        MaskKind::HarmlessKeys { keys } => Some(keys),
+        _ => is_constant(&mask).then(BTreeSet::new),
+    }
+}
+
+/// Returns the source of the JSON value under a harmless key of `document`. That value may have become an object, which
+/// is masked. No column has a negative number, so only `mark_if_document` takes this source for a masked one.
+fn harmless_value_source(document: SourceColumn) -> SourceColumn {
+    SourceColumn { column: -document.column, ..document }
+}
+
+impl<'a> KeyAccess<'a> {
+    /// Traces the document and the steps. Returns their lineage without the masked documents, and those with their keys.
+    /// If the path is unknown, the lineage has them instead, and is marked as computed.
+    fn trace_operands(
+        &self,
+        pass: &mut LineagePass<'a>,
+        scope: &LineageScope<'a, '_>,
+    ) -> (LineageAccumulator, Vec<(SourceColumn, BTreeSet<String>)>) {
+        let mut part = LineageAccumulator::new();
+        pass.trace_expr(self.document, scope, &mut part);
+
+        // A path is known only from the top of a column's document.
+        let is_whole = is_column(Some(self.document)) && !part.is_transformed && !part.aggregate;
+        let mut documents = Vec::new();
+        if is_whole && self.path.is_some() {
+            for source in std::mem::take(&mut part.sources) {
+                match find_masked_column(pass, source).and_then(shown_keys) {
+                    Some(keys) => documents.push((source, keys)),
+                    None => part.sources.push(source),
+                }
+            }
+        } else {
+            part.mark_if_document(pass);
+        }
+
+        for operand in &self.operands {
+            pass.trace_expr(operand, scope, &mut part);
+        }
+        (part, documents)
+    }
+
+    /// Adds the result of the lookups to `sum`.
+    fn trace_value(
+        &self,
+        pass: &mut LineagePass<'a>,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
+        let (mut part, documents) = self.trace_operands(pass, scope);
+        let path = self.path.as_deref().unwrap_or_default();
+
+        for (source, keys) in documents {
+            let steps = steps_below(&keys, path);
+            if steps.is_empty() && keys.contains(path) {
+                if !self.is_text {
+                    part.sources.push(harmless_value_source(source));
+                }
+            } else if steps.is_empty() {
+                part.sources.push(source);
+                part.mark_if_document(pass);
+            } else if !is_array_of_scalars(&keys, path) {
+                // The result is a smaller document, in which the mask is visible.
+                part.sources.push(source);
+            }
+        }
+
+        sum.add(&part.into_lineage(false));
+        sum.is_transformed = true;
+    }
+
+    /// Adds a `test` of the result, such as `doc ? 'key'` or `doc @> '{"key": 1}'`, to `sum`.
+    fn trace_test(
+        &self,
+        test: &'a pb::AExpr,
+        pass: &mut LineagePass<'a>,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
+        let mut right = LineageAccumulator::new();
+        pass.trace_optional_expr(test.rexpr.as_deref(), scope, &mut right);
+        right.mark_if_document(pass);
+        sum.add(&right.into_lineage(false));
+
+        let (mut left, documents) = self.trace_operands(pass, scope);
+        let path = self.path.as_deref().unwrap_or_default();
+        for (source, keys) in documents {
+            if !is_exact_test(test, &keys, path) {
+                left.sources.push(source);
+                left.mark_if_document(pass);
+            }
+        }
+        sum.add(&left.into_lineage(false));
+    }
+}
+
+/// Returns true if the only harmless values below `path` are the elements of an array.
+fn is_array_of_scalars(keys: &BTreeSet<String>, path: &str) -> bool {
+    let elements = DocumentKeys::child_path(path, DocumentKeys::ELEMENT);
+    keys.iter().all(|key| *key == elements || DocumentKeys::step_below(path, key).is_none())
+        && keys.contains(&elements)
+}
+
+fn operator_name(operator: &pb::AExpr) -> Option<&str> {
+    operator.name.last().and_then(parse::as_string)
+}
+
+fn is_document_test(operator: &pb::AExpr) -> bool {
+    matches!(operator_name(operator), Some("?" | "?|" | "?&" | "@>" | "<@" | "@?" | "@@"))
+}
+
+/// Returns true if a test of the value at `path` looks only at the harmless `keys`.
+fn is_exact_test(test: &pb::AExpr, keys: &BTreeSet<String>, path: &str) -> bool {
+    if is_array_of_scalars(keys, path) {
+        return true;
+    }
+    let Some(operand) = test.rexpr.as_deref().and_then(parse::string_constant) else {
+        return false;
+    };
+
+    match (test.kind(), operator_name(test)) {
+        (pb::AExprKind::AexprOp, Some("?")) => {
+            DocumentKeys::is_plain_key(operand) && steps_below(keys, path).contains(operand)
+        }
+        (pb::AExprKind::AexprOp, Some("@>")) => serde_json::from_str::<Value>(operand)
+            .is_ok_and(|contained| has_only_shown_paths(&contained, keys, path)),
+        _ => false,
+    }
+}
+
+/// Returns true if a mask with these `keys` would show all of `value`, if that were at `path`.
+fn has_only_shown_paths(value: &Value, keys: &BTreeSet<String>, path: &str) -> bool {
+    let steps = steps_below(keys, path);
+    let is_shown = |step: &str, child: &Value| {
+        has_only_shown_paths(child, keys, &DocumentKeys::child_path(path, step))
+    };
+
+    match value {
+        Value::Object(entries) => {
+            steps.iter().any(|step| *step != DocumentKeys::ELEMENT)
+                && entries
+                    .iter()
+                    .all(|(key, it)| DocumentKeys::is_plain_key(key) && is_shown(key, it))
+        }
+        Value::Array(elements) => {
+            steps.contains(DocumentKeys::ELEMENT)
+                && elements.iter().all(|it| is_shown(DocumentKeys::ELEMENT, it))
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => keys.contains(path),
+    }
+}
+
+/// Returns the chain of lookups that ends in `node`. For any other expression, the chain is empty.
+fn parse_access(node: &Node) -> KeyAccess<'_> {
+    let mut lookups = Vec::new();
+    let mut document = strip_json_casts(node);
+    while let Some(lookup) = parse_lookup(document) {
+        // A text that is cast to JSON again is another document.
+        if lookup.is_text && !lookups.is_empty() {
+            break;
+        }
+        document = strip_json_casts(lookup.document);
+        lookups.push(lookup);
+    }
+
+    let is_text = lookups.first().is_some_and(|last| last.is_text);
+    let mut operands = Vec::new();
+    let mut steps = Some(Vec::new());
+    for lookup in lookups.into_iter().rev() {
+        operands.extend(lookup.operands);
+        steps = steps.zip(lookup.steps).map(|(before, added)| [before, added].concat());
+    }
+    KeyAccess { document, path: steps.map(|steps| steps.join(".")), operands, is_text }
+}
+
+fn strip_json_casts(mut node: &Node) -> &Node {
+    while let Some(NodeEnum::TypeCast(cast)) = &node.node
+        && let Some(target) = &cast.type_name
+        && target.names.last().and_then(parse::as_string).is_some_and(is_json)
+        && let Some(operand) = cast.arg.as_deref()
+    {
+        node = operand;
+    }
+    node
+}
+
+fn parse_lookup(node: &Node) -> Option<Lookup<'_>> {
+    match node.node.as_ref()? {
+        NodeEnum::AExpr(operator) => {
+            let operand = operator.rexpr.as_deref()?;
+            let name = operator_name(operator)?;
+            let steps = match name {
+                "->" | "->>" => key_step(operand).map(|step| vec![step]),
+                "#>" | "#>>" => path_steps(operand),
+                _ => return None,
+            };
+            let document = operator.lexpr.as_deref()?;
+            Some(Lookup { document, operands: vec![operand], steps, is_text: name.ends_with(">>") })
+        }
+        NodeEnum::FuncCall(call) => {
+            let name = call.funcname.last().and_then(parse::as_string)?;
+            let suffix = name.strip_prefix("jsonb_").or(name.strip_prefix("json_"))?;
+            if !matches!(suffix, "extract_path" | "extract_path_text") {
+                return None;
+            }
+
+            let (document, operands) = call.args.split_first()?;
+            let steps = match operands {
+                [array] if call.func_variadic => path_steps(array),
+                _ => operands.iter().map(|it| path_step(parse::string_constant(it)?)).collect(),
+            };
+            let is_text = suffix.ends_with("_text");
+            Some(Lookup { document, operands: operands.iter().collect(), steps, is_text })
+        }
+        NodeEnum::AIndirection(access) => {
+            let subscripts = access.indirection.iter().map(|step| match &step.node {
+                Some(NodeEnum::AIndices(subscript)) => subscript.uidx.as_deref(),
+                _ => None,
+            });
+            let steps = subscripts.clone().map(|subscript| key_step(subscript?)).collect();
+            let operands = subscripts.flatten().collect();
+            Some(Lookup { document: access.arg.as_deref()?, operands, steps, is_text: false })
+        }
+        _ => None,
+    }
+}
+
+/// Returns the step for a constant key or index.
+fn key_step(operand: &Node) -> Option<&str> {
+    if let Some(NodeEnum::AConst(constant)) = &operand.node
+        && matches!(constant.val, Some(pb::a_const::Val::Ival(_)))
+    {
+        return Some(DocumentKeys::ELEMENT);
+    }
+    parse::string_constant(operand).filter(|key| DocumentKeys::is_plain_key(key))
+}
+
+/// Returns the steps of a constant array, such as `'{a,0,b}'` or `ARRAY['a', 'b']`.
+fn path_steps(operand: &Node) -> Option<Vec<&str>> {
+    if let Some(NodeEnum::AArrayExpr(array)) = &operand.node {
+        return array.elements.iter().map(|it| path_step(parse::string_constant(it)?)).collect();
+    }
+
+    let elements = parse::string_constant(operand)?.strip_prefix('{')?.strip_suffix('}')?;
+    elements.split(',').map(|element| path_step(element.trim().trim_matches('"'))).collect()
+}
+
+/// Returns the step for one string of a path, in which a number is an index.
+fn path_step(text: &str) -> Option<&str> {
+    if text.parse::<i32>().is_ok() {
+        return Some(DocumentKeys::ELEMENT);
+    }
+    DocumentKeys::is_plain_key(text).then_some(text)
+}

@@ -1,0 +1,169 @@
+//! Keeps a masked copy of a JSON document from replacing the real one.
+//!
+//! A client reads a document, changes one key, and saves the result. That result does not equal the mask, but it lacks
+//! every value that the client could not see.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pg_query::{Node, NodeEnum};
+use writ_model::mask::{ColumnMask, DocumentKeys};
+use writ_model::{MaskKind, Relation};
+
+use super::{
+    DOCUMENT_OVERWRITE_ERROR, MASK_OVERWRITE_ERROR, MaskedAssignment, NEW_VALUES_ALIAS,
+    assigned_value_at, raise_if_sql,
+};
+use crate::analyzer::MaskRewriter;
+use crate::mask_sql::json_masks::{contains_mask_sql, steps_below, text_array_sql};
+use crate::mask_sql::mask::{mask_sql, quote_ident};
+use crate::mask_sql::mask_expressions::{is_constant, op, quote_literal};
+use crate::masking::client_values::placeholder_number;
+use crate::masking::self_assignment::is_target_column;
+use crate::names::scope::RangeEntry;
+use crate::syntax_tree::parse;
+
+/// Returns the SQL that replaces the document `value`, which is assigned in the row `alias`. The column keeps its
+/// document if the value equals the mask. The statement fails for any other copy of a mask.
+pub(super) fn guard_sql(assignment: &MaskedAssignment<'_>, value: &str, alias: &str) -> String {
+    let contains_mask = contains_mask_sql(value);
+    if is_constant(assignment.mask) {
+        return raise_if_sql(&contains_mask, MASK_OVERWRITE_ERROR, value);
+    }
+
+    // A driver may format `json` in its own way, so the documents are compared as `jsonb`.
+    let column = format!("{}.{}", quote_ident(alias), quote_ident(&assignment.column.name));
+    let shown = mask_sql(assignment.relation, &assignment.column, assignment.mask, &column);
+    let shown = format!("({shown})::pg_catalog.jsonb");
+    let given = format!("({value})::pg_catalog.jsonb");
+
+    let is_copy = match &assignment.mask.kind {
+        MaskKind::HarmlessKeys { keys } => {
+            format!("({contains_mask} OR {})", resembles_mask_sql(&given, &shown, keys))
+        }
+        _ => contains_mask.clone(),
+    };
+
+    format!(
+        "CASE WHEN CASE WHEN {contains_mask} THEN {} ELSE false END THEN {column} ELSE {} END",
+        op(&given, "=", &shown),
+        raise_if_sql(&is_copy, DOCUMENT_OVERWRITE_ERROR, value)
+    )
+}
+
+/// Returns a condition that is true if the document `given` has a top-level entry of the mask `shown`, or only harmless
+/// keys. A client that knows only some keys drops the others, and with them the sign that the document is masked.
+fn resembles_mask_sql(given: &str, shown: &str, keys: &BTreeSet<String>) -> String {
+    const GIVEN: &str = "writ_documents.given";
+    const SHOWN: &str = "writ_documents.shown";
+
+    let names = steps_below(keys, "");
+    let mut tests = Vec::new();
+    for name in &names {
+        let key = format!("{}::pg_catalog.text", quote_literal(name));
+        tests.push(op(&op(GIVEN, "->", &key), "=", &op(SHOWN, "->", &key)));
+    }
+
+    let names = text_array_sql(names);
+    tests.push(format!(
+        "({} AND {} AND {})",
+        op(GIVEN, "?|", &names),
+        op(SHOWN, "?|", &names),
+        op(&op(GIVEN, "-", &names), "=", "'{}'::pg_catalog.jsonb")
+    ));
+
+    format!(
+        "(SELECT CASE WHEN {} THEN {} END FROM (SELECT {given} AS given, {shown} AS shown OFFSET 0) writ_documents)",
+        op(&format!("pg_catalog.jsonb_typeof({GIVEN})"), "=", "'object'"),
+        tests.join(" OR ")
+    )
+}
+
+impl MaskRewriter<'_> {
+    /// Refuses `SET doc = doc || …` and `SET doc = jsonb_set(doc, …)` on a masked document. The analysis would refuse
+    /// them too, but without naming the form that works.
+    pub(crate) fn refuse_document_updates(
+        &mut self,
+        targets: &[Node],
+        relation: &Relation,
+        entry: &RangeEntry,
+        masked: &BTreeMap<String, ColumnMask>,
+    ) {
+        for target in targets {
+            let Some(NodeEnum::ResTarget(target)) = &target.node else { continue };
+            let name = &target.name;
+            let is_masked_document = masked.contains_key(name)
+                && relation.column(name).is_some_and(|column| column.type_name == "jsonb");
+
+            if is_masked_document
+                && target.val.as_deref().is_some_and(|it| changes_column(it, name, entry))
+            {
+                self.refuse_rewrite(format!(
+                    "the new value is computed from the masked document {name}; \
+                     assign one key instead, as in SET {name}['beta'] = 'true'"
+                ));
+            }
+        }
+    }
+
+    /// Checks each assignment to a key of a masked document, such as `SET settings['beta'] = 'true'`.
+    pub(super) fn guard_document_keys(
+        &mut self,
+        targets: &mut [Node],
+        relation: &Relation,
+        masked: &BTreeMap<String, ColumnMask>,
+    ) {
+        for index in 0..targets.len() {
+            let target = targets.get(index).and_then(|target| target.node.as_ref());
+            let Some(NodeEnum::ResTarget(target)) = target else { continue };
+            let Some(mask) = masked.get(&target.name) else { continue };
+            let Some((_, parents)) = target.indirection.split_last() else { continue };
+            if relation.column(&target.name).is_none_or(|column| column.type_name != "jsonb") {
+                continue;
+            }
+
+            // PostgreSQL fails if the path runs into a string or a number, which would reveal a hidden key (E3).
+            if !parents.is_empty() && !leads_to_shown_object(mask, parents) {
+                return self.refuse_rewrite(format!(
+                    "the path into {} passes through a masked key; assign that key as a whole",
+                    target.name
+                ));
+            }
+
+            let Some(value) = assigned_value_at(targets, index) else { continue };
+            let given = format!("{NEW_VALUES_ALIAS}.c1");
+            let guard = format!(
+                "(SELECT {} FROM (SELECT (${})::pg_catalog.jsonb AS c1 OFFSET 0) AS {NEW_VALUES_ALIAS})",
+                raise_if_sql(&contains_mask_sql(&given), DOCUMENT_OVERWRITE_ERROR, &given),
+                placeholder_number(0)
+            );
+            self.replace_assigned_value(targets, index, &guard, &[&value]);
+        }
+    }
+}
+
+/// Returns true if `value` applies operators or functions to `column` of the write's target, as their first argument.
+fn changes_column(value: &Node, column: &str, target: &RangeEntry) -> bool {
+    let operand = match &value.node {
+        Some(NodeEnum::AExpr(operator)) => operator.lexpr.as_deref(),
+        Some(NodeEnum::FuncCall(call)) => call.args.first(),
+        Some(NodeEnum::CoalesceExpr(call)) => call.args.first(),
+        _ => None,
+    };
+    operand.is_some_and(|it| {
+        is_target_column(it, column, target) || changes_column(it, column, target)
+    })
+}
+
+/// Returns true if the `subscripts` are constants that name an object with harmless keys.
+fn leads_to_shown_object(mask: &ColumnMask, subscripts: &[Node]) -> bool {
+    let MaskKind::HarmlessKeys { keys } = &mask.kind else { return false };
+
+    let mut path = String::new();
+    for subscript in subscripts {
+        let Some(NodeEnum::AIndices(subscript)) = &subscript.node else { return false };
+        let key = subscript.uidx.as_deref().and_then(parse::string_constant);
+        let Some(key) = key.filter(|key| DocumentKeys::is_plain_key(key)) else { return false };
+        path = DocumentKeys::child_path(&path, key);
+    }
+    !steps_below(keys, &path).is_empty()
+}
