@@ -8,6 +8,9 @@ use writ_policy::session::builtin_denial;
 /// The rule that the refusal of a computation names.
 const MASKED_COMPUTATION_RULE: &str = "masked-computation";
 
+/// The way to the real values under the default pack.
+pub const DEFAULT_ACCESS_HINT: &str = "request unmasked access, for example: writ access request --group pii-readers --for 1h --reason TEXT";
+
 /// Returns the denial of a statement that cannot be masked.
 #[must_use]
 pub fn unmaskable_denial() -> Denial {
@@ -17,20 +20,20 @@ pub fn unmaskable_denial() -> Denial {
     }
 }
 
-/// Returns the refusal of a statement that computes on the mask of `column`.
+/// Returns the refusal of a statement that computes on the mask of `column`. `access_hint` says how to get its real values.
 #[must_use]
 pub fn computation_refusal(
     subject: &PolicySubject<'_>,
     column: &ColumnRef,
     misuse: MaskMisuse,
+    access_hint: &str,
 ) -> Decision {
-    const REQUEST_ACCESS: &str = "request unmasked access, for example: writ access request --group pii-readers --for 1h --reason TEXT";
     const WRONG_ANSWER: &str =
         "so filtering, joining, grouping or aggregating on it would give a wrong answer";
     let (problem, next_step) = match misuse {
         MaskMisuse::Constant => (
             format!("is masked for you, {WRONG_ANSWER}"),
-            format!("only select the column, or {REQUEST_ACCESS}"),
+            format!("only select the column, or {access_hint}"),
         ),
         MaskMisuse::Unclassified => (
             format!("is masked until it is classified, {WRONG_ANSWER}"),
@@ -42,7 +45,7 @@ pub fn computation_refusal(
         ),
         MaskMisuse::HashComputation => (
             "is hashed for you, so this computation on it would give a wrong answer".to_owned(),
-            format!("only select it, compare it for equality, join, group or count, also through lower() or a cast to text. Otherwise, {REQUEST_ACCESS}"),
+            format!("only select it, compare it for equality, join, group or count, also through lower() or a cast to text. Otherwise, {access_hint}"),
         ),
         MaskMisuse::HashLengths => (
             "is hashed for you, and is compared with hashes of another length or type, which are never equal".to_owned(),
@@ -50,11 +53,11 @@ pub fn computation_refusal(
         ),
         MaskMisuse::HashAndValue => (
             "is hashed for you, so it never equals a real value".to_owned(),
-            format!("compare it with another hash, or {REQUEST_ACCESS}"),
+            format!("compare it with another hash, or {access_hint}"),
         ),
         MaskMisuse::HiddenKey => (
             "is masked for you except for its harmless keys, so this use of it would give a wrong answer".to_owned(),
-            format!("select the column to see those keys, and name one with a constant, as in {}->>'key'. Otherwise, {REQUEST_ACCESS}", column.column),
+            format!("select the column to see those keys, and name one with a constant, as in {}->>'key'. Otherwise, {access_hint}", column.column),
         ),
     };
 

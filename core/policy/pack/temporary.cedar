@@ -13,6 +13,19 @@ when { resource.tag like "pii.*" };
 permit (principal, action == Action::"RequestAccess", resource == Group::"pii-readers")
 when { principal in Group::"developers" || principal in Group::"dba" };
 
+// Users in `lookup` find rows by an e-mail address or a phone number that they already know. The columns stay masked, and
+// each value that they try is charged to their guess budget. Their agents cannot do this.
+@id("pack.match-lookup")
+permit (principal is User in Group::"lookup", action == Action::"Match", resource)
+when { context.engine == "postgresql" && (resource.tag == "pii.email" || resource.tag == "pii.phone") };
+
+// Developers can request `lookup` for up to 8 hours. A DBA other than the requester approves.
+@id("pack.request-lookup")
+@approvers("dba")
+@expires("1h")
+@max_duration("8h")
+permit (principal in Group::"developers", action == Action::"RequestAccess", resource == Group::"lookup");
+
 // In an emergency, members of `on-call` join `pii-readers` at once. The approvers review the access afterwards.
 @id("pack.break-glass-pii")
 @approvers("dba, admins")

@@ -159,6 +159,8 @@ pub struct RewriteOutcome {
     pub mask_computations: Vec<MaskComputation>,
     /// True if the statement is an EXPLAIN that asked for estimates, and the rewrite turned them off.
     pub costs_disabled: bool,
+    /// The number of values that `Match` filters compare with real values.
+    pub matched_values: usize,
 }
 
 /// Analyses a query string. Never fails: anything unknown is reported in
@@ -778,6 +780,7 @@ impl Analysis {
         Ok(RewriteOutcome {
             rewrite: Rewrite::Text(sql),
             write_backs: rewriter.write_backs,
+            matched_values: rewriter.matched_values,
             is_precaution: !needs.must_rewrite() && !writes_masked_columns(masks, &self.facts),
             costs_disabled,
             ..RewriteOutcome::default()

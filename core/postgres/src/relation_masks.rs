@@ -55,8 +55,8 @@ pub fn readable_columns(
     let masked = relation_masks(catalog, masks, relation);
     let mut readable = Vec::new();
     for column in &relation.columns {
-        let can_be_matched =
-            !is_view && masking::equality_filters::is_comparable_type(&column.type_name);
+        let can_be_matched = !is_view
+            && masking::equality_filters::find_equality(&column.type_name, catalog).is_some();
         let is_needed = masked.get(&column.name).is_none_or(|mask| {
             !mask_sql::mask_expressions::is_constant(mask)
                 || (can_be_matched

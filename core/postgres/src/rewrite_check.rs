@@ -14,6 +14,7 @@ use crate::analyzer::references::{ColumnReferences, DirectRead, NamedRelation, W
 use crate::analyzer::{Analyzer, CodeTracker, NameResolver};
 use crate::mask_sql::mask::{effective_column_masks, quote_reference};
 use crate::mask_sql::mask_expressions::{computed_mask_sql, is_constant};
+use crate::masking::equality_filters::{BUILTIN_SCHEMA, find_equality};
 use crate::names::search_path::NameContext;
 use crate::syntax_tree::parse;
 
@@ -179,7 +180,10 @@ impl<'a> RewriteCheck<'a> {
                 column: masked.name.to_owned(),
             })
         };
-        references.equalities.contains(location)
+        let Some(schema) = references.equalities.get(location) else { return false };
+        let column = masked.relation.column(masked.name);
+        let own_equality = column.and_then(|it| find_equality(&it.type_name, self.catalog));
+        (schema == BUILTIN_SCHEMA || own_equality.is_some_and(|it| it.schema == schema))
             && crate::names::scope::relatives_sharing_rows(self.catalog, masked.relation, read.only)
                 .iter()
                 .any(may_match)

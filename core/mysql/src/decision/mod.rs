@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use writ_decision::SensitiveColumns;
 use writ_decision::deployment::{UnapprovedEffects, hold_unapproved_effects};
-use writ_decision::mask_refusals::{computation_refusal, unmaskable_denial};
+use writ_decision::mask_refusals::{DEFAULT_ACCESS_HINT, computation_refusal, unmaskable_denial};
 use writ_decision::missing_features::missing_feature_refusal;
 use writ_decision::observe::apply_observe_mode;
 use writ_decision::opaque::{
@@ -144,7 +144,12 @@ impl MysqlRequest<'_> {
             let of_table = self.masks.masks_of_relation(&column.schema, &column.relation);
             let mask = of_table.and_then(|masks| masks.get(&column.column));
             let misuse = mask.map_or(MaskMisuse::Constant, MaskMisuse::of_constant);
-            decision = Arc::new(computation_refusal(&self.policy.subject, column, misuse));
+            decision = Arc::new(computation_refusal(
+                &self.policy.subject,
+                column,
+                misuse,
+                DEFAULT_ACCESS_HINT,
+            ));
         }
 
         // A deployment's statement can still be held for approval. `data_check` is then an optional

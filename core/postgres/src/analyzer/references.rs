@@ -1,6 +1,6 @@
 //! The relations and columns that SQL names itself, as opposed to those that its functions and triggers read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{Relation, RelationKind};
@@ -63,8 +63,8 @@ pub(crate) struct ColumnReferences {
     pub(crate) views: BTreeSet<u32>,
     /// The locations of the references that a write-back guard assigns to their own column.
     pub(crate) guards: BTreeSet<i32>,
-    /// The locations of the references that the built-in `=` compares with a value.
-    pub(crate) equalities: BTreeSet<i32>,
+    /// The locations of the references that a qualified `=` compares with a value, each with the operator's schema.
+    pub(crate) equalities: BTreeMap<i32, String>,
 }
 
 impl ColumnReferences {
@@ -86,13 +86,15 @@ impl ColumnReferences {
 
     /// Notes a comparison that has the form of a `Match` filter.
     pub(crate) fn note_equality(&mut self, comparison: &pb::AExpr) {
-        let is_equality = parse::strings(&comparison.name) == ["pg_catalog", "="]
-            && comparison.rexpr.as_deref().is_some_and(is_const_or_param);
+        let name = parse::strings(&comparison.name);
+        let [schema, operator] = name.as_slice() else { return };
+        let is_equality =
+            operator == "=" && comparison.rexpr.as_deref().is_some_and(is_const_or_param);
         if is_equality
             && let Some(NodeEnum::ColumnRef(column)) =
                 comparison.lexpr.as_deref().and_then(|it| it.node.as_ref())
         {
-            self.equalities.insert(column.location);
+            self.equalities.insert(column.location, schema.clone());
         }
     }
 

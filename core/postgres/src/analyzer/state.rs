@@ -130,6 +130,8 @@ pub(crate) struct MaskRewriter<'a> {
     pub(crate) system_columns: Vec<&'static str>,
     /// The positions in the SQL of the equality filters that compare real values.
     pub(crate) matched_filters: BTreeSet<i32>,
+    /// The number of values that those filters try.
+    pub(crate) matched_values: usize,
 }
 
 /// The properties of the clause that is being analyzed.

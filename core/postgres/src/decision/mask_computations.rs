@@ -2,10 +2,14 @@
 
 use writ_decision::mask_refusals::computation_refusal;
 use writ_model::mask::MaskMisuse;
-use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, StatementFacts, Verdict, sqlstate};
+use writ_model::{
+    ColumnMasks, ColumnRef, GroupName, OpaqueReason, StatementFacts, Verdict, sqlstate,
+};
+use writ_policy::PolicySubject;
+use writ_policy::session::PolicyContext;
 
 use super::request::{DecisionOutcome, DecisionRequest};
-use crate::MaskComputation;
+use crate::{Analysis, MaskComputation};
 
 /// Returns the first column that the statement may not compute on, with the reason.
 pub(crate) fn first_forbidden_column<'c>(
@@ -19,6 +23,7 @@ pub(crate) fn first_forbidden_column<'c>(
 /// Returns the outcome for a statement that computes on `column`.
 pub(crate) fn computation_denial(
     request: &DecisionRequest<'_>,
+    analysis: &Analysis,
     mut facts: StatementFacts,
     column: &ColumnRef,
     misuse: MaskMisuse,
@@ -37,9 +42,38 @@ pub(crate) fn computation_denial(
     if matches!(decision.verdict, Verdict::Deny(_)) {
         return DecisionOutcome::new(facts, decision, code);
     }
-    DecisionOutcome::new(
-        facts,
-        computation_refusal(&request.policy.subject, column, misuse),
-        sqlstate::REFUSED,
-    )
+
+    let access_hint = match find_group_that_allows(request, analysis) {
+        Some(group) => {
+            format!("request access: writ access request --group {group} --for 1h --reason TEXT")
+        }
+        None => "ask an administrator for access".to_owned(),
+    };
+    let refusal = computation_refusal(&request.policy.subject, column, misuse, &access_hint);
+    DecisionOutcome::new(facts, refusal, sqlstate::REFUSED)
+}
+
+/// Returns a group that the principal may request, and whose members can run the statement. If there are several, it is
+/// the one that leaves the most columns masked.
+fn find_group_that_allows(request: &DecisionRequest<'_>, analysis: &Analysis) -> Option<GroupName> {
+    let PolicyContext { policies, subject, context, .. } = request.policy;
+    let amr =
+        context.authentication.as_ref().map(|login| Vec::from_iter(login.amr.iter().cloned()));
+    let user = &subject.actor.principal;
+    let offers = policies.access_offers(user, [].iter(), context.now, &amr.unwrap_or_default());
+    let used_columns = request.sensitive.used_by_statement(analysis.facts());
+
+    let mut candidates = Vec::new();
+    for (access, _) in offers.into_iter().filter(|(access, _)| !access.emergency) {
+        let mut member = subject.actor.clone();
+        member.principal.groups.insert(access.group.clone());
+        let as_member = PolicySubject { actor: &member, ..subject };
+        let Ok(masks) = policies.masks(&as_member, context, &used_columns) else { continue };
+
+        let rewrite = analysis.rewrite_with_findings(request.catalog, request.names, &masks);
+        if rewrite.is_ok_and(|it| first_forbidden_column(&it.mask_computations, &masks).is_none()) {
+            candidates.push((masks.iter().count(), access.group));
+        }
+    }
+    candidates.into_iter().max().map(|(_, group)| group)
 }

@@ -75,6 +75,8 @@ pub struct MaskingEffect {
     pub defines_over_masks: bool,
     /// True if the server reads a masked column for the statement, so that a message of the server could quote its value.
     pub reads_real_values: bool,
+    /// The number of values that `Match` filters try in each execution. Each is a guess at a masked value.
+    pub matched_values: u64,
     /// The screened columns whose values it replaces, if there are any. The edge sets this.
     pub replaces_screened: Option<Arc<Vec<ColumnRef>>>,
 }
@@ -315,7 +317,7 @@ impl DecisionRequest<'_> {
         if let Some((column, misuse)) =
             mask_computations::first_forbidden_column(&computations, masks)
         {
-            return mask_computations::computation_denial(self, facts, column, misuse);
+            return mask_computations::computation_denial(self, analysis, facts, column, misuse);
         }
 
         // A write-back is an assigned value that may be a mask which the client read earlier.
@@ -364,6 +366,7 @@ impl DecisionRequest<'_> {
             defines_over_masks: !findings.masked_definitions.is_empty(),
             is_precaution: findings.is_precaution,
             costs_disabled: findings.costs_disabled,
+            matched_values: findings.matched_values as u64,
             computed_on: if computed_columns.is_empty() { None } else { Some(computed_columns) },
             ..MaskingEffect::default()
         }

@@ -3,10 +3,11 @@
 //!
 //! Only top-level conjuncts that compare the column with constants or parameters qualify. Such a
 //! filter reveals only whether rows with that value exist, which is what policy permitted. The
-//! filter is moved into the masking subselect, so it can use an index on the column.
+//! filter is moved into the masking subselect, so it can use an index on the column. Each value is
+//! a guess, so the values are counted.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::Relation;
+use writ_model::{Catalog, Relation};
 
 use crate::analyzer::{MaskRewriter, NameResolver};
 use crate::mask_sql::{mask, mask_expressions};
@@ -17,7 +18,10 @@ use crate::syntax_tree::parse;
 /// The longest list of `IN (…)` that is matched.
 const IN_LIST_VALUES_MAX: usize = 1_000;
 
-/// A type with built-in equality that reveals nothing but the result of the comparison.
+/// The schema of the built-in types and operators.
+pub(crate) const BUILTIN_SCHEMA: &str = "pg_catalog";
+
+/// A type whose equality reveals nothing but the result of the comparison.
 struct ComparableType {
     /// The types of columns, as `format_type` prints them without modifiers.
     columns: &'static [&'static str],
@@ -39,8 +43,14 @@ const fn comparable_type_entry(
     ComparableType { columns, as_type, casts, fractions: false }
 }
 
+const TEXT: ComparableType =
+    comparable_type_entry(&["text", "character varying"], "text", &["text", "varchar"]);
+
+/// The type of the extension `citext`, which often holds e-mail addresses.
+const CITEXT: ComparableType = comparable_type_entry(&[], "citext", &["citext"]);
+
 const COMPARABLE_TYPES: [ComparableType; 13] = [
-    comparable_type_entry(&["text", "character varying"], "text", &["text", "varchar"]),
+    TEXT,
     comparable_type_entry(&["character", "bpchar"], "bpchar", &["text", "varchar", "bpchar"]),
     comparable_type_entry(&["uuid"], "uuid", &["uuid", "text", "varchar"]),
     comparable_type_entry(&["smallint", "integer", "bigint"], "int8", &["int2", "int4", "int8"]),
@@ -69,9 +79,28 @@ fn find_comparable_type(type_name: &str) -> Option<&'static ComparableType> {
     COMPARABLE_TYPES.iter().find(|comparable| comparable.columns.contains(&base))
 }
 
-/// Returns true if a filter on a column of this type can compare real values.
-pub(crate) fn is_comparable_type(type_name: &str) -> bool {
-    find_comparable_type(type_name).is_some()
+/// The `=` operator of a comparable type.
+#[derive(Clone, Copy)]
+pub(crate) struct Equality<'c> {
+    /// The schema of the type and of its operator.
+    pub(crate) schema: &'c str,
+    comparable: &'static ComparableType,
+}
+
+/// Returns the operator with which a filter compares the real values of a column of this type, if there is one.
+pub(crate) fn find_equality<'c>(type_name: &str, catalog: &'c Catalog) -> Option<Equality<'c>> {
+    if let Some(comparable) = find_comparable_type(type_name) {
+        return Some(Equality { schema: BUILTIN_SCHEMA, comparable });
+    }
+
+    // Anybody can name a type `citext`, so the operator in its schema must be the extension's.
+    let schema = type_name.strip_suffix(".citext")?.trim_matches('"');
+    let operator = catalog.operators_named("=").find(|operator| {
+        let body = catalog.function_body(operator.function);
+        operator.schema == schema
+            && body.is_some_and(|it| it.extension.as_deref() == Some("citext"))
+    })?;
+    Some(Equality { schema: &operator.schema, comparable: &CITEXT })
 }
 
 /// A condition on a column that may be matched.
@@ -79,6 +108,8 @@ struct EqualityFilter {
     alias: String,
     /// The condition, rewritten to use the real column under its own name.
     condition: Node,
+    /// An upper bound on the number of values that it tries.
+    value_count: usize,
 }
 
 impl MaskRewriter<'_> {
@@ -144,9 +175,12 @@ impl MaskRewriter<'_> {
         let Some(whole) = condition.take() else { return };
         let mut parts = split_conjuncts(*whole);
         parts.retain(|part| {
-            let is_taken = self.as_equality_filter(part, resolver).is_some_and(&mut take);
+            let Some(filter) = self.as_equality_filter(part, resolver) else { return true };
+            let value_count = filter.value_count;
+            let is_taken = take(filter);
             if is_taken && let Some(NodeEnum::AExpr(comparison)) = &part.node {
                 self.matched_filters.insert(comparison.location);
+                self.matched_values += value_count;
             }
             !is_taken
         });
@@ -176,7 +210,7 @@ impl MaskRewriter<'_> {
         let right = comparison.rexpr.as_deref()?;
         let is_value_first = comparison.kind() == K::AexprOp && is_const_or_param(left);
         let (column, value) = if is_value_first { (right, left) } else { (left, right) };
-        let (entry, column_name, comparison_type) =
+        let (entry, column_name, equality) =
             self.resolve_matchable_masked_column(column, resolver)?;
         let alias = entry.alias.clone();
 
@@ -185,45 +219,40 @@ impl MaskRewriter<'_> {
         // alias.
         let qualifier = if entry.target { Some(alias.as_str()) } else { None };
 
-        let condition = match (comparison.kind(), &value.node) {
+        let (condition, value_count) = match (comparison.kind(), &value.node) {
             // `column = value`
-            (K::AexprOp, _) => comparison_type.equality_with(qualifier, &column_name, value)?,
-            // `column = ANY(array)`. The array must be a literal. A parameter could hold every
-            // possible value, which would amount to a range query.
+            (K::AexprOp, _) => (equality.compare_with_value(qualifier, &column_name, value)?, 1),
+            // `column = ANY(array)`. The array must be a literal, because the elements of a
+            // parameter cannot be counted here.
             (K::AexprOpAny, _) => {
-                let element_count = max_array_elements(value)?;
+                let element_count = equality.max_array_elements(value)?;
                 if element_count > IN_LIST_VALUES_MAX {
                     return None;
                 }
-                let array = cast_to_builtin(value, &format!("{}[]", comparison_type.as_type));
-                build_equality(K::AexprOpAny, qualifier, &column_name, array)
+                (equality.compare_with_array(qualifier, &column_name, value), element_count)
             }
             // `column IN (a, b)` becomes `column = a OR column = b`.
             (K::AexprIn, Some(NodeEnum::List(list))) if list.items.len() <= IN_LIST_VALUES_MAX => {
                 let mut equalities = Vec::new();
                 for item in &list.items {
-                    equalities.push(comparison_type.equality_with(
-                        qualifier,
-                        &column_name,
-                        item,
-                    )?);
+                    equalities.push(equality.compare_with_value(qualifier, &column_name, item)?);
                 }
-                join_conditions(pb::BoolExprType::OrExpr, equalities)?
+                (join_conditions(pb::BoolExprType::OrExpr, equalities)?, list.items.len())
             }
             _ => return None,
         };
 
-        Some(EqualityFilter { alias, condition })
+        Some(EqualityFilter { alias, condition, value_count })
     }
 
     /// Checks whether `node` names a masked column that may be matched, meaning that policy lets an
     /// equality filter compare its real value. If so, returns the column's FROM item (entry), its
-    /// name in the table, and the type as which it is compared. Returns `None` in case of doubt.
+    /// name in the table, and the operator that compares it. Returns `None` in case of doubt.
     fn resolve_matchable_masked_column<'r>(
         &self,
         node: &Node,
         resolver: &'r NameResolver<'_>,
-    ) -> Option<(&'r RangeEntry, String, &'static ComparableType)> {
+    ) -> Option<(&'r RangeEntry, String, Equality<'r>)> {
         let Some(NodeEnum::ColumnRef(column)) = &node.node else { return None };
         let fields = column.fields.iter().map(parse::as_string).collect::<Option<Vec<&str>>>()?;
         let (qualifier, written_name) = match fields[..] {
@@ -258,11 +287,11 @@ impl MaskRewriter<'_> {
         let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
         let relation = resolver.catalog.relation(schema, name)?;
         let real_column = relation.column(&real_name)?;
-        let comparable = find_comparable_type(&real_column.type_name)?;
+        let equality = find_equality(&real_column.type_name, resolver.catalog)?;
         if !self.may_match_masked_column(relation, &real_name, *only, resolver) {
             return None;
         }
-        Some((entry, real_name, comparable))
+        Some((entry, real_name, equality))
     }
 
     /// Returns true if `column` of a table is masked, and policy lets filters compare its real
@@ -315,69 +344,120 @@ pub(crate) fn is_builtin_equality_operand(type_name: &str, value: &Node) -> bool
         _ => false,
     };
     is_const_or_param(value)
-        && find_comparable_type(type_name)
-            .is_some_and(|comparable| is_whole || comparable.can_hold_value(value))
+        && find_comparable_type(type_name).is_some_and(|comparable| {
+            is_whole || Equality { schema: BUILTIN_SCHEMA, comparable }.can_hold_value(value)
+        })
 }
 
-impl ComparableType {
+impl Equality<'_> {
+    /// Returns true if the client may cast a value, or the elements of an array, to `type_name`.
+    fn allows_cast_to(self, type_name: &pb::TypeName) -> bool {
+        let names = parse::strings(&type_name.names);
+        match names.as_slice() {
+            [schema, name] if schema == self.schema => {
+                self.comparable.casts.contains(&name.as_str())
+            }
+            [name] => self.comparable.casts.contains(&name.as_str()),
+            _ => false,
+        }
+    }
+
     /// Returns true if `value` can be cast to this type without changing it.
-    fn can_hold_value(&self, value: &Node) -> bool {
+    fn can_hold_value(self, value: &Node) -> bool {
         use pb::a_const::Val;
         match &value.node {
             Some(NodeEnum::ParamRef(_)) => true,
             Some(NodeEnum::AConst(constant)) => match &constant.val {
-                Some(Val::Fval(_)) => self.fractions,
+                Some(Val::Fval(_)) => self.comparable.fractions,
                 Some(_) => true,
                 None => !constant.isnull,
             },
             Some(NodeEnum::TypeCast(cast)) => {
-                let names = cast.type_name.as_ref().map(|t| parse::strings(&t.names));
-                let server = match names.as_deref() {
-                    Some([schema, name]) if schema == "pg_catalog" => Some(name),
-                    Some([name]) => Some(name),
-                    _ => None,
-                };
-                let scalar = cast.type_name.as_ref().is_some_and(|t| t.array_bounds.is_empty());
-                scalar
-                    && server.is_some_and(|name| self.casts.contains(&name.as_str()))
+                let type_name = cast.type_name.as_ref();
+                type_name.is_some_and(|it| it.array_bounds.is_empty() && self.allows_cast_to(it))
                     && cast.arg.as_deref().is_some_and(|arg| self.can_hold_value(arg))
             }
             _ => false,
         }
     }
 
+    /// Returns the operator that PostgreSQL selects for `value`. It compares `citext` as text if the value is cast to text.
+    fn select_for_value(self, value: &Node) -> Self {
+        let text = Equality { schema: BUILTIN_SCHEMA, comparable: &TEXT };
+        let Some(NodeEnum::TypeCast(cast)) = &value.node else { return self };
+        let is_text = cast.type_name.as_ref().is_some_and(|it| text.allows_cast_to(it));
+        if is_text && self.comparable.as_type == CITEXT.as_type { text } else { self }
+    }
+
     /// Returns `column = value` with the value cast to this type, or `None` if the cast could
     /// change the value.
-    fn equality_with(&self, qualifier: Option<&str>, column: &str, value: &Node) -> Option<Node> {
-        if !self.can_hold_value(value) {
+    fn compare_with_value(
+        self,
+        qualifier: Option<&str>,
+        column: &str,
+        value: &Node,
+    ) -> Option<Node> {
+        let equality = self.select_for_value(value);
+        if !equality.can_hold_value(value) {
             return None;
         }
-        let cast_value = cast_to_builtin(value, self.as_type);
-        Some(build_equality(pb::AExprKind::AexprOp, qualifier, column, cast_value))
+        let scalar = equality.cast(value, Vec::new());
+        Some(equality.build_comparison(pb::AExprKind::AexprOp, qualifier, column, scalar))
     }
-}
 
-/// Returns an upper bound on the number of elements in an array literal.
-fn max_array_elements(value: &Node) -> Option<usize> {
-    parse::string_constant(value).map(|text| text.matches(',').count() + 1)
-}
+    /// Returns `column = ANY (value)` with the value cast to an array of this type.
+    fn compare_with_array(self, qualifier: Option<&str>, column: &str, value: &Node) -> Node {
+        let equality = self.select_for_value(value);
+        let unbounded = Node { node: Some(NodeEnum::Integer(pb::Integer { ival: -1 })) };
+        let array = equality.cast(value, vec![unbounded]);
+        equality.build_comparison(pb::AExprKind::AexprOpAny, qualifier, column, array)
+    }
 
-/// Casts `value` to a built-in type.
-fn cast_to_builtin(value: &Node, type_name: &str) -> Node {
-    let (element, array) = match type_name.strip_suffix("[]") {
-        Some(element) => (element, true),
-        None => (type_name, false),
-    };
-    let unbounded = Node { node: Some(NodeEnum::Integer(pb::Integer { ival: -1 })) };
-    let type_name = pb::TypeName {
-        names: vec![string_node("pg_catalog"), string_node(element)],
-        typemod: -1,
-        array_bounds: if array { vec![unbounded] } else { Vec::new() },
-        ..pb::TypeName::default()
-    };
-    let arg = Some(Box::new(value.clone()));
-    let cast = pb::TypeCast { arg, type_name: Some(type_name), location: 0 };
-    Node { node: Some(NodeEnum::TypeCast(Box::new(cast))) }
+    /// Returns an upper bound on the number of elements in an array literal. Other casts are refused, because a type such
+    /// as `oidvector` does not separate its elements with commas.
+    fn max_array_elements(self, value: &Node) -> Option<usize> {
+        match value.node.as_ref()? {
+            NodeEnum::AConst(_) => Some(parse::string_constant(value)?.matches(',').count() + 1),
+            NodeEnum::TypeCast(cast)
+                if self.select_for_value(value).allows_cast_to(cast.type_name.as_ref()?) =>
+            {
+                self.max_array_elements(cast.arg.as_deref()?)
+            }
+            _ => None,
+        }
+    }
+
+    /// Casts `value` to this type, or to an array of it if there are `array_bounds`.
+    fn cast(self, value: &Node, array_bounds: Vec<Node>) -> Node {
+        let type_name = pb::TypeName {
+            names: vec![string_node(self.schema), string_node(self.comparable.as_type)],
+            typemod: -1,
+            array_bounds,
+            ..pb::TypeName::default()
+        };
+        let arg = Some(Box::new(value.clone()));
+        let cast = pb::TypeCast { arg, type_name: Some(type_name), location: 0 };
+        Node { node: Some(NodeEnum::TypeCast(Box::new(cast))) }
+    }
+
+    fn build_comparison(
+        self,
+        kind: pb::AExprKind,
+        qualifier: Option<&str>,
+        column: &str,
+        value: Node,
+    ) -> Node {
+        let fields = qualifier.into_iter().chain([column]).map(string_node).collect();
+        let column = NodeEnum::ColumnRef(pb::ColumnRef { fields, location: 0 });
+        let compared = pb::AExpr {
+            kind: kind.into(),
+            name: vec![string_node(self.schema), string_node("=")],
+            lexpr: Some(Box::new(Node { node: Some(column) })),
+            rexpr: Some(Box::new(value)),
+            ..pb::AExpr::default()
+        };
+        Node { node: Some(NodeEnum::AExpr(Box::new(compared))) }
+    }
 }
 
 fn string_node(text: &str) -> Node {
@@ -404,19 +484,6 @@ fn join_conditions(how: pb::BoolExprType, mut parts: Vec<Node>) -> Option<Node> 
     }
     let all = pb::BoolExpr { xpr: None, boolop: how.into(), args: parts, location: 0 };
     Some(Node { node: Some(NodeEnum::BoolExpr(Box::new(all))) })
-}
-
-fn build_equality(kind: pb::AExprKind, qualifier: Option<&str>, column: &str, value: Node) -> Node {
-    let fields = qualifier.into_iter().chain([column]).map(string_node).collect();
-    let column = NodeEnum::ColumnRef(pb::ColumnRef { fields, location: 0 });
-    let compared = pb::AExpr {
-        kind: kind.into(),
-        name: vec![string_node("pg_catalog"), string_node("=")],
-        lexpr: Some(Box::new(Node { node: Some(column) })),
-        rexpr: Some(Box::new(value)),
-        ..pb::AExpr::default()
-    };
-    Node { node: Some(NodeEnum::AExpr(Box::new(compared))) }
 }
 
 fn add_where_condition(query: &mut pb::SelectStmt, condition: Node) {

@@ -105,6 +105,10 @@ pub(super) fn inherit_leak_potential(
         decision.values_tested = decision.values_tested.max(before.values_tested);
         decision.leaks_after_commit |= before.leaks_after_commit;
         decision.masking.reads_real_values |= before.masking.reads_real_values;
+
+        // Every statement of the query string may execute the same prepared statement.
+        let executions = u64::from(decision.facts.statements);
+        decision.masking.matched_values += before.masking.matched_values * executions;
     }
 }
 

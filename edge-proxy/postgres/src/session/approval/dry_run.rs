@@ -4,7 +4,7 @@
 //! before it starts (E6).
 
 use writ_audit::{ProtocolKind, StatementEffect};
-use writ_enforcement::{EngineDecision, IntentParts};
+use writ_enforcement::{Budgets, EngineDecision, IntentParts};
 use writ_model::approval::impact::DryRunResult;
 use writ_model::{JointDigest, Timestamp};
 
@@ -131,6 +131,11 @@ fn record_dry_run_intent(
 ) -> Result<DryRunStep, String> {
     let DryRunSubject { decision, bind, digest, is_recheck } = subject;
     let obstacles = gate.check_dry_run(decision)?;
+
+    // The row count answers the statement's `Match` filters, even if nobody approves it.
+    if !is_recheck && decision.masking.matched_values > 0 {
+        gate.budgets().charge_bits(cx.now, decision.masking.matched_values);
+    }
 
     // A dry run is recorded as a statement of its own.
     let number = enforcer.recorder.next_statement_number();

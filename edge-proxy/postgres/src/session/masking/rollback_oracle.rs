@@ -6,11 +6,12 @@
 //! hourly budget of every principal in the chain.
 //!
 //! Removing a value from a UNIQUE column is charged too. Inserting a value and deleting it after
-//! the commit leaks as much as a rollback does.
+//! the commit leaks as much as a rollback does. So is each value that a `Match` filter tries.
 
 use writ_enforcement::{Budgets, DiagnosticMessage};
 use writ_model::facts::{SessionEffect, StatementKind};
 use writ_model::sqlstate;
+use writ_model::text::pluralize;
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::StepContext;
@@ -52,6 +53,10 @@ impl UncommittedGuesses {
         gate: &impl Gate,
         cx: &StepContext<'_>,
     ) -> Option<DiagnosticMessage> {
+        if let Some(error) = check_match_budget(decision, gate, cx) {
+            return Some(error);
+        }
+
         // EXPLAIN ANALYZE makes no guess, but can reveal the results of earlier ones: it counts the
         // index entries that it visits, including those of rolled-back changes.
         let is_masked_explain = decision.is_rewritten_for_masking()
@@ -208,6 +213,35 @@ impl UncommittedGuesses {
     }
 }
 
+/// Returns an error if the budget does not cover the values that the statement's `Match` filters try.
+fn check_match_budget(
+    decision: &PostgresDecision,
+    gate: &impl Gate,
+    cx: &StepContext<'_>,
+) -> Option<DiagnosticMessage> {
+    let values = decision.masking.matched_values;
+    if values == 0 {
+        return None;
+    }
+    let budget = gate.budgets().bits_left(&decision.policy.limits, cx.now)?;
+    if budget.remaining >= values + count_upsert_guesses(decision) {
+        return None;
+    }
+
+    let message = DiagnosticMessage::error(
+        sqlstate::LIMIT_REACHED,
+        format!(
+            "the statement searches masked columns for {}, but {} has {} of {} guesses left for this hour",
+            pluralize(values, "value"),
+            budget.principal,
+            budget.remaining,
+            budget.max
+        ),
+        "search for fewer values, wait for the budget to refill over the next hour, or ask a policy author to raise @bits_per_hour",
+    );
+    Some(message.with_decision(decision, None))
+}
+
 /// What a command does with the earlier changes of its transaction.
 enum ChangesFate {
     Committed,
@@ -250,7 +284,7 @@ pub(crate) fn charge_guesses_before_forwarding(
     decision: &PostgresDecision,
     cx: &StepContext<'_>,
 ) {
-    charge_leaked_bits(gate, count_upsert_guesses(decision), cx);
+    charge_leaked_bits(gate, count_upsert_guesses(decision) + decision.masking.matched_values, cx);
 }
 
 #[inline]
