@@ -34,7 +34,7 @@ pub(crate) enum DatabasesCommand {
     Classify {
         /// Name of the database, or ENVIRONMENT/NAME
         name: String,
-        /// Column to show or override, as SCHEMA.TABLE.COLUMN
+        /// Column to show or override, as SCHEMA.TABLE.COLUMN; with --safe-view, SCHEMA.VIEW
         column: Option<String>,
         /// Classify the column with this tag, such as pii.email
         ///
@@ -45,6 +45,11 @@ pub(crate) enum DatabasesCommand {
         /// Classify the column as harmless, so that it needs no mask
         #[arg(long, requires = "column")]
         harmless: bool,
+        /// Declare a view safe, so that masked principals get its real result
+        ///
+        /// The declaration lapses when the view, or anything that it uses, changes. PostgreSQL only.
+        #[arg(long, requires = "column", conflicts_with_all = ["set", "harmless", "ahead"])]
+        safe_view: bool,
         /// Remove the override, and return to automatic classification
         #[arg(long, requires = "column", conflicts_with_all = ["set", "harmless"])]
         reset: bool,

@@ -9,6 +9,7 @@ use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use super::harden;
+use super::policy::safe_views;
 use crate::args::{AddDatabase, DatabasesCommand, PoolingMode, RoleOptions, TlsMode};
 use crate::client::{self, AdminClient};
 use crate::engines;
@@ -60,6 +61,21 @@ pub(crate) async fn run(
         // Without a column, `classify` lists the database's columns.
         DatabasesCommand::Classify { name, column: None, all, .. } => {
             return show_classifications(settings, name, None, all).await;
+        }
+
+        DatabasesCommand::Classify {
+            name,
+            column: Some(path),
+            safe_view: true,
+            reset: true,
+            ..
+        } => {
+            return safe_views::withdraw(settings, name, &path).await;
+        }
+        DatabasesCommand::Classify {
+            name, column: Some(path), safe_view: true, reason, ..
+        } => {
+            return safe_views::declare(settings, name, &path, reason).await;
         }
 
         // `--reset` removes the column's override.

@@ -7,7 +7,10 @@ use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text;
 use writ_model::lineage::{DerivedColumn, SourceColumn};
 pub use writ_model::mask::UNCLASSIFIED;
-use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind, Tag};
+use writ_model::mask::{SAFE_VIEW_COLUMN, is_safe_view_tag};
+use writ_model::{
+    Catalog, Column, ColumnMasks, ColumnRef, Relation, RelationKind, StatementFacts, Tag,
+};
 use writ_policy::ColumnSensitivity;
 
 /// The tag of system catalog columns that expose other users' data, SQL or secrets.
@@ -55,6 +58,8 @@ pub struct KnownColumns {
     low_confidence: HashSet<ColumnRef>,
     /// Columns that an override marks as untrusted or trusted text.
     pub(crate) trust_markers: HashMap<ColumnRef, Tag>,
+    /// The tags that declare views safe.
+    safe_views: BTreeMap<ColumnRef, Tag>,
 }
 
 impl KnownColumns {
@@ -84,6 +89,16 @@ impl KnownColumns {
             && untrusted_text::is_text_trust_tag(tag)
         {
             self.trust_markers.insert(entry.column.clone(), tag.clone());
+            return;
+        }
+
+        // Only an administrator can declare a view safe. In a finding, such a tag is like any other.
+        if let Some(tag) = &entry.tag
+            && is_safe_view_tag(tag)
+            && entry.column.column == SAFE_VIEW_COLUMN
+            && entry.source == ClassificationSource::Override
+        {
+            self.safe_views.insert(entry.column.clone(), tag.clone());
             return;
         }
 
@@ -119,6 +134,14 @@ impl KnownColumns {
             }
             _ => self.harmless_keys.remove(column),
         };
+    }
+
+    /// Returns the name and the tag of each view that is declared safe. A manual tag on one of its columns takes precedence.
+    pub fn safe_view_declarations(&self) -> impl Iterator<Item = (&ColumnRef, &Tag)> {
+        self.safe_views.iter().filter(|(view, _)| {
+            let mut tagged = self.tagged_by_override.iter();
+            !tagged.any(|column| column.schema == view.schema && column.relation == view.relation)
+        })
     }
 
     /// Returns true if an override gives this column name a tag.
@@ -440,6 +463,16 @@ pub(super) fn resolve_column_name(catalog: &Catalog, at: SourceColumn) -> Option
         relation: relation.name.clone(),
         column: column.name.clone(),
     })
+}
+
+/// Returns the columns whose real values reach a statement through safe views, whatever their masks are.
+#[must_use]
+pub fn columns_read_through_safe_views<'m>(
+    facts: &StatementFacts,
+    masks: &'m ColumnMasks,
+) -> BTreeSet<&'m ColumnRef> {
+    let views = facts.reads.iter().filter_map(|read| masks.declared_view(read.oid));
+    views.filter(|view| view.is_current).flat_map(|view| &view.columns).collect()
 }
 
 /// Returns the full name of a relation's column.

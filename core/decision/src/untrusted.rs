@@ -45,22 +45,25 @@ pub fn tags_read_by_statement(
     // Opaque code may read anything, including untrusted text (E2).
     let mut reads_untrusted_text = !facts.opaque.is_empty();
     let mut tags = BTreeSet::new();
+    let in_safe_views = crate::sensitivity::columns_read_through_safe_views(facts, masks);
     for table in &facts.reads {
         let table_masks = masks.masks_of_relation(&table.schema, &table.name);
         for name in &table.columns {
-            // A column that is replaced by a constant reveals none of its values.
-            if let Some(table_masks) = table_masks
-                && let Some(mask) = table_masks.get(name)
-                && matches!(mask.kind, MaskKind::Redact | MaskKind::Null)
-            {
-                continue;
-            }
-
             let column = ColumnRef {
                 schema: table.schema.clone(),
                 relation: table.name.clone(),
                 column: name.clone(),
             };
+
+            // A column that is replaced by a constant reveals none of its values.
+            if let Some(table_masks) = table_masks
+                && let Some(mask) = table_masks.get(name)
+                && matches!(mask.kind, MaskKind::Redact | MaskKind::Null)
+                && !in_safe_views.contains(&column)
+            {
+                continue;
+            }
+
             tags.extend(sensitive.tags(&column).iter().cloned());
             reads_untrusted_text |= sensitive.holds_untrusted_text(&column);
         }

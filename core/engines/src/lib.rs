@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 
 use writ_decision::sensitivity::ServerColumn;
 use writ_decision::simulation::CatalogSnapshot;
-use writ_model::StatementFacts;
 use writ_model::approval::deployment::RecordedQuery;
 use writ_model::config::ColumnClassification;
 use writ_model::engine::DatabaseEngine;
+use writ_model::{Denial, Relation, StatementFacts};
 
 pub use crate::clients::{ClientExample, ClientSettings, shell_word};
 pub use crate::simulation::{EngineCatalog, SimulatedCatalog, SimulatedOutcome};
@@ -43,6 +43,9 @@ pub trait EngineSupport: Sync {
         snapshot: CatalogSnapshot,
         classifications: &[ColumnClassification],
     ) -> Box<dyn EngineCatalog>;
+
+    /// Returns the tag that declares a view of the snapshot safe, or the reason that it cannot be declared.
+    fn safe_view_tag(&self, snapshot: CatalogSnapshot, view: &Relation) -> Result<String, Denial>;
 
     /// Returns the stored code that a rule can name, and that is not among a snapshot's functions.
     fn other_code_names(&self, snapshot: &CatalogSnapshot) -> Vec<CodeName>;

@@ -40,6 +40,13 @@ impl EngineSupport for MysqlSupport {
         Box::new(MysqlSnapshot { tables, names })
     }
 
+    fn safe_view_tag(&self, _: CatalogSnapshot, _: &Relation) -> Result<String, Denial> {
+        Err(Denial {
+            reason: "safe views exist only on PostgreSQL".into(),
+            next_step: "store the view's result in a table".into(),
+        })
+    }
+
     fn other_code_names(&self, snapshot: &CatalogSnapshot) -> Vec<CodeName> {
         let Some(listing) = listing_of_snapshot(snapshot) else { return Vec::new() };
         listing

@@ -8,9 +8,9 @@ use writ_decision::simulation::{CatalogSnapshot, SimulatedSession};
 use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
 use writ_model::approval::deployment::RecordedQuery;
 use writ_model::config::ColumnClassification;
-use writ_model::{Catalog, ColumnMasks, Denial, StatementFacts};
+use writ_model::{Catalog, ColumnMasks, Denial, Relation, StatementFacts};
 use writ_postgres::decision::{
-    DecisionRequest, SERVER_COLUMNS, masks_for_principal, sensitive_columns,
+    DecisionRequest, SERVER_COLUMNS, declared_views, masks_for_principal, sensitive_columns,
 };
 use writ_postgres::{DefaultSearchPath, NameContext};
 
@@ -53,6 +53,11 @@ impl EngineSupport for PostgresSupport {
         let names = NameContext { search_path, role, default_path, ..NameContext::default() };
 
         Box::new(PostgresSnapshot { catalog, known, sensitive, renames, names })
+    }
+
+    fn safe_view_tag(&self, snapshot: CatalogSnapshot, view: &Relation) -> Result<String, Denial> {
+        let catalog = Catalog::new(snapshot.server_version, snapshot.relations, snapshot.functions);
+        writ_postgres::safe_view_tag(view, &catalog.with_implicit_code(snapshot.implicit_code))
     }
 
     /// A trigger runs a function, so the snapshot's functions are complete.
@@ -140,6 +145,7 @@ impl EngineCatalog for PostgresSnapshot {
             &self.catalog,
         )?;
 
+        masks.add_declared_views(&declared_views(&self.known, &self.catalog));
         if session.prefers_null_masks() {
             masks.prefer_null();
         }

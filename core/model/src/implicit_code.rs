@@ -198,6 +198,17 @@ pub struct DefinitionVersions {
     pub printed: BTreeMap<u32, String>,
 }
 
+/// The inputs to the results of views that their printed definitions do not show.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ViewInputs {
+    /// The user-defined functions that each view or function is bound to, also through operators and casts, by OID.
+    pub called_functions: BTreeMap<u32, Vec<u32>>,
+    /// The OIDs of the views with the option `security_invoker`.
+    pub invoker_views: Vec<u32>,
+    /// The main login's values of the settings that change the results of built-in functions, operators and casts.
+    pub settings: BTreeMap<String, String>,
+}
+
 /// All implicit code and constraints of a database. Only user-defined objects are listed. Built-in
 /// functions are recognized by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,6 +240,9 @@ pub struct ImplicitCode {
     pub triggers: BTreeMap<u32, Vec<TriggerEvents>>,
     /// Versions of definitions.
     pub versions: DefinitionVersions,
+    /// The further inputs to the results of views.
+    #[serde(default)]
+    pub view_inputs: ViewInputs,
 }
 
 impl ImplicitCode {

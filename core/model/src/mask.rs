@@ -1,6 +1,7 @@
 //! The column masks that apply to a principal.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,12 @@ pub const SERVER_ACTIVITY_TAG: &str = "system.work";
 
 /// The tag of the part of server activity that does not measure the server's log of changes.
 pub const SERVER_STATISTICS_TAG: &str = "system.statistics";
+
+/// The start of a tag that declares a view safe. The rest is a digest of the view and of all that it uses.
+pub const SAFE_VIEW_TAG_PREFIX: &str = "safe_view.";
+
+/// The column name under which a view has that tag.
+pub const SAFE_VIEW_COLUMN: &str = "*";
 
 /// The last parts of the tags of e-mail addresses.
 const EMAIL_TAG_NAMES: [&str; 2] = ["email", "e_mail"];
@@ -44,6 +51,25 @@ pub fn redaction_for_tag(tag: &str) -> &'static str {
 #[must_use]
 pub fn is_email_tag(tag: &str) -> bool {
     tag.rsplit('.').next().is_some_and(|name| EMAIL_TAG_NAMES.contains(&name))
+}
+
+/// Returns true for a tag that declares a view safe. Unlike other tags, it unmasks data.
+#[must_use]
+pub fn is_safe_view_tag(tag: &Tag) -> bool {
+    tag.as_str().starts_with(SAFE_VIEW_TAG_PREFIX)
+}
+
+/// A view that an administrator has declared safe.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeclaredView {
+    /// The view's OID.
+    pub oid: u32,
+    /// False if the declaration has lapsed, because the view or something that it uses has changed.
+    pub is_current: bool,
+    /// The view's columns, and those that it reads.
+    pub columns: BTreeSet<ColumnRef>,
+    /// The OIDs of the view and of the relations that it reads.
+    pub relations: BTreeSet<u32>,
 }
 
 /// The reason that a computation on a masked column would give a wrong answer.
@@ -96,6 +122,9 @@ pub struct ColumnMasks {
     is_restricted: bool,
     /// True if a redacted number, date or Boolean is NULL.
     prefers_null: bool,
+    /// The declared views that use a masked column, by OID.
+    #[serde(skip)]
+    declared_views: BTreeMap<u32, Arc<DeclaredView>>,
 }
 
 impl ColumnMasks {
@@ -154,6 +183,36 @@ impl ColumnMasks {
     #[must_use]
     pub fn may_compute_on_mask(&self, column: &ColumnRef) -> bool {
         self.computable.contains(column)
+    }
+
+    /// Adds those of `views` that use a masked column. The others need no declaration.
+    pub fn add_declared_views(&mut self, views: &[Arc<DeclaredView>]) {
+        for view in views {
+            let uses_masked_column = view.columns.iter().any(|it| {
+                let masks = self.masks_of_relation(&it.schema, &it.relation);
+                masks.is_some_and(|masks| masks.contains_key(&it.column))
+            });
+            if uses_masked_column {
+                self.declared_views.insert(view.oid, Arc::clone(view));
+            }
+        }
+    }
+
+    /// Returns the views that [`Self::add_declared_views`] added.
+    pub fn declared_views(&self) -> impl Iterator<Item = &DeclaredView> {
+        self.declared_views.values().map(Arc::as_ref)
+    }
+
+    /// Returns the declared view with this OID.
+    #[must_use]
+    pub fn declared_view(&self, oid: u32) -> Option<&DeclaredView> {
+        self.declared_views.get(&oid).map(Arc::as_ref)
+    }
+
+    /// Returns true if the principal gets the real result of the view with this OID only because it is declared safe.
+    #[must_use]
+    pub fn is_safe_view(&self, oid: u32) -> bool {
+        self.declared_view(oid).is_some_and(|view| view.is_current)
     }
 
     /// Hides server activity statistics, because the cost of a write can reveal the values that it

@@ -56,6 +56,7 @@ pub use mask_sql::write_back::OmissionRule;
 pub use masking::mask_write_back::{
     DOCUMENT_OVERWRITE_ERROR, MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR,
 };
+pub use masking::safe_views::safe_view_tag;
 pub use names::search_path::{DefaultSearchPath, NameContext, parse_search_path};
 use pg_query::protobuf as pb;
 pub use rare_sql::RareSql;

@@ -15,13 +15,14 @@ use crate::analyzer::{Analyzer, CodeTracker, NameResolver};
 use crate::mask_sql::mask::{effective_column_masks, quote_reference};
 use crate::mask_sql::mask_expressions::{computed_mask_sql, is_constant};
 use crate::masking::equality_filters::{BUILTIN_SCHEMA, find_equality};
+use crate::masking::safe_views::sealed_read_sql;
 use crate::names::search_path::NameContext;
 use crate::syntax_tree::parse;
 
 /// The findings of a check that passed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CheckedRewrite {
-    /// True if the SQL reads a masked column: to compute its mask, to keep its value, or for a `Match`.
+    /// True if the SQL reads a masked column: to compute its mask, to keep its value, for a `Match`, or in a safe view.
     pub reads_real_values: bool,
 }
 
@@ -85,14 +86,44 @@ impl<'a> RewriteCheck<'a> {
         }
 
         let references = walk.collector.references.take().unwrap_or_default();
-        for view in references.views.iter().filter_map(|oid| self.catalog.relation_by_oid(*oid)) {
-            if self.shows_masked_data(view, &walk.resolver, &walk.code) {
+        let mut reads_safe_view = false;
+        for (oid, locations) in &references.views {
+            let Some(view) = self.catalog.relation_by_oid(*oid) else { continue };
+            if view.kind == RelationKind::View && self.masks.is_safe_view(view.oid) {
+                self.check_reads_are_sealed(sql, view, locations)?;
+                reads_safe_view = true;
+            } else if self.shows_masked_data(view, &walk.resolver, &walk.code) {
                 return Err(mismatch(view, "reads masked columns"));
             }
         }
 
         walk.rewriter.masks = Some(self.masks);
-        self.check_reads(sql, &references, &mut walk)
+        let checked = self.check_reads(sql, &references, &mut walk)?;
+        Ok(CheckedRewrite { reads_real_values: checked.reads_real_values || reads_safe_view })
+    }
+
+    /// Verifies that `sql` names a safe view only inside the query that seals it off. `locations` are those of its name.
+    fn check_reads_are_sealed(
+        &self,
+        sql: &str,
+        view: &Relation,
+        locations: &[i32],
+    ) -> Result<(), RewriteFault> {
+        let sealed_read = parse::print(parse::parse(&sealed_read_sql(view, self.catalog))?)?;
+        let ranges: Vec<Range<usize>> = sql
+            .match_indices(&sealed_read)
+            .map(|(start, text)| start..start + text.len())
+            .collect();
+
+        let is_sealed = |location: &i32| {
+            usize::try_from(*location)
+                .is_ok_and(|offset| ranges.iter().any(|range| range.contains(&offset)))
+        };
+        if locations.iter().all(is_sealed) {
+            Ok(())
+        } else {
+            Err(mismatch(view, "is read directly"))
+        }
     }
 
     fn shows_masked_data(

@@ -9,6 +9,7 @@ mod names;
 mod observe;
 pub(crate) mod plan;
 mod report;
+pub(crate) mod safe_views;
 mod snapshot;
 mod suggest;
 mod traffic;

@@ -59,8 +59,8 @@ pub(crate) struct ColumnReferences {
     /// The reference that is being resolved.
     pub(crate) current: Option<WrittenReference>,
     pub(crate) reads: Vec<DirectRead>,
-    /// The OIDs of the views and materialized views in FROM clauses.
-    pub(crate) views: BTreeSet<u32>,
+    /// The OIDs of the views and materialized views in FROM clauses, each with the locations of its name.
+    pub(crate) views: BTreeMap<u32, Vec<i32>>,
     /// The locations of the references that a write-back guard assigns to their own column.
     pub(crate) guards: BTreeSet<i32>,
     /// The locations of the references that a qualified `=` compares with a value, each with the operator's schema.

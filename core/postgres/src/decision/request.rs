@@ -13,7 +13,9 @@ use writ_model::{
 use writ_policy::session::{PolicyContext, builtin_denial};
 
 use super::refusals::{SEPARATE_STATEMENTS_RULE, deny_unless_denied, separate_statements_denial};
-use super::{deployment, labels, mask_computations, undefined_objects, unverified_calls};
+use super::{
+    deployment, labels, mask_computations, safe_views, undefined_objects, unverified_calls,
+};
 use crate::{
     Analysis, MaskWriteBack, NameContext, RareSql, Rewrite, RewriteFault, convert_to_escape_strings,
 };
@@ -137,6 +139,10 @@ impl DecisionRequest<'_> {
         if may_commit_unmeasured || may_change_meaning {
             let denial = separate_statements_denial();
             decision = builtin_denial(SEPARATE_STATEMENTS_RULE, denial, decision.epoch);
+        }
+
+        if let Some(denial) = safe_views::find_denial(self, facts) {
+            decision = builtin_denial(safe_views::SAFE_VIEW_RULE, denial, decision.epoch);
         }
 
         // These two steps only improve the report of a denial.
@@ -385,6 +391,7 @@ impl DecisionRequest<'_> {
         facts.opaque.extend(analysis.stored_code_reasons());
         facts.opaque.extend(analysis.mask_oracle_reasons(catalog, masks));
         facts.opaque.extend(self.unmasking_rename_reason(&facts));
+        facts.opaque.extend(safe_views::refresh_reason(self, &facts));
         if self.refuses_rare_sql() {
             facts.opaque.extend(analysis.rare_sql().filter_map(RareSql::approvable_reason));
         }

@@ -1,9 +1,11 @@
 //! Compares a limited role's privileges with those that it should have, and writes the SQL that corrects them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use writ_decision::limited_roles::{ColumnAccess, LimitedRole, RoleProblem};
 use writ_model::config::LoginKind;
+use writ_model::mask::DeclaredView;
 use writ_model::{Catalog, RelationKind};
 use writ_policy::ColumnSensitivity;
 
@@ -31,11 +33,15 @@ pub struct RolePlan<'a> {
 pub fn map_role_plans<'r, T>(
     catalog: &Catalog,
     sensitive: &[ColumnSensitivity],
+    declared_views: &[Arc<DeclaredView>],
     roles: impl IntoIterator<Item = (&'r LimitedRole, &'r RolePrivileges)>,
     mut use_plan: impl FnMut(RolePlan<'_>) -> T,
 ) -> Vec<T> {
-    let readable_with =
-        |access: &ColumnAccess| ReadableColumns::with_masks(catalog, &access.masks(sensitive));
+    let readable_with = |access: &ColumnAccess| {
+        let mut masks = access.masks(sensitive);
+        masks.add_declared_views(declared_views);
+        ReadableColumns::with_masks(catalog, &masks)
+    };
     let base = readable_with(&ColumnAccess::default());
 
     let mut results = Vec::new();
@@ -212,7 +218,8 @@ impl<'a> RolePlan<'a> {
         }
 
         let needs_column_grants = match relation.kind {
-            // Only a write names the view itself. A harmless view, which reads no masked column, is
+            RelationKind::View if relation.is_safe_view => true,
+            // Otherwise only a write names the view itself. A harmless view, which reads no masked column, is
             // granted as a whole.
             RelationKind::View => is_writer && !relation.is_harmless_view,
             RelationKind::Sequence => false,
@@ -415,7 +422,9 @@ fn writer_privileges(relation: &ReadableRelation) -> &'static [&'static str] {
     match relation.kind {
         K::Table | K::PartitionedTable | K::ForeignTable => &["INSERT", "UPDATE", "DELETE"],
         K::View if relation.is_harmless_view => &["SELECT", "INSERT", "UPDATE", "DELETE"],
-        K::View if !relation.readable.is_empty() => &["INSERT", "UPDATE", "DELETE"],
+        K::View if !relation.readable.is_empty() && !relation.is_safe_view => {
+            &["INSERT", "UPDATE", "DELETE"]
+        }
         // A view reads with its owner's privileges, so the edge replaces it with its definition.
         // This privilege allows nothing, but lists the view in information_schema.
         K::View => &["REFERENCES"],

@@ -26,6 +26,8 @@ pub(super) struct ReadableRelation {
     pub(super) has_no_columns: bool,
     /// True for a view that reads no masked column. It does not matter who reads it.
     pub(super) is_harmless_view: bool,
+    /// True for a view that is declared safe. The role reads it with the rights of its owner.
+    pub(super) is_safe_view: bool,
     /// True if a column is unreadable for another reason than that it is not classified yet.
     pub(super) is_sensitive: bool,
     /// The trigger functions that seem to query a masked column.
@@ -73,10 +75,13 @@ fn compute_readable_columns(
 ) -> ReadableRelation {
     let all_columns = relation.columns.iter().map(|column| column.name.clone());
 
-    // A sequence, and a view that reads no masked column, can be read in full.
+    // A sequence, and a view that is safe or reads no masked column, can be read in full.
     let is_harmless_view =
         relation.kind == RelationKind::View && !view_reads_masked_column(catalog, masks, relation);
-    let readable: BTreeSet<String> = if is_harmless_view || relation.kind == RelationKind::Sequence
+    let is_safe_view = masks.is_safe_view(relation.oid);
+    let readable: BTreeSet<String> = if is_harmless_view
+        || (is_safe_view && relation.kind == RelationKind::View)
+        || relation.kind == RelationKind::Sequence
     {
         all_columns.clone().collect()
     } else if relation.kind == RelationKind::View {
@@ -107,6 +112,7 @@ fn compute_readable_columns(
         masked,
         readable,
         is_harmless_view,
+        is_safe_view,
         has_no_columns: relation.columns.is_empty(),
         is_sensitive,
         triggers: triggers_that_read_masked(catalog, masks, relation),

@@ -670,7 +670,10 @@ impl<'a> LineagePass<'a> {
         // A table, or a view that is not expanded, is itself the source of its columns.
         let is_expanded = match self.expansion {
             ViewExpansion::Nothing => false,
-            ViewExpansion::Views => relation.kind == writ_model::RelationKind::View,
+            ViewExpansion::Views => {
+                relation.kind == writ_model::RelationKind::View
+                    && !self.masks.is_some_and(|masks| masks.is_safe_view(relation.oid))
+            }
             ViewExpansion::All => true,
         };
         let definition = match relation.definition.as_deref() {

@@ -29,6 +29,10 @@ pub(crate) fn effective_column_masks(
     only: bool,
 ) -> BTreeMap<String, ColumnMask> {
     let mut column_masks: BTreeMap<String, ColumnMask> = BTreeMap::new();
+    if masks.is_safe_view(relation.oid) {
+        return column_masks;
+    }
+
     for relative in relatives_sharing_rows(catalog, relation, only) {
         let Some(relative_masks) = masks.masks_of_relation(&relative.schema, &relative.name) else {
             continue;

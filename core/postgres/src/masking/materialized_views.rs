@@ -25,6 +25,10 @@ impl NameResolver<'_> {
         masks: &ColumnMasks,
         code: &CodeTracker,
     ) -> bool {
+        if masks.is_safe_view(view.oid) {
+            return false;
+        }
+
         // Two analyses of the definition must both be complete. `facts` lists everything that it
         // reads, and the lineage trace shows which base columns feed each output or select the
         // rows.

@@ -7,5 +7,6 @@ pub(crate) mod group_by;
 pub(crate) mod mask_write_back;
 pub(crate) mod materialized_views;
 pub(crate) mod ordering_leaks;
+pub(crate) mod safe_views;
 pub(crate) mod self_assignment;
 pub(crate) mod system_columns;

@@ -13,6 +13,7 @@ use crate::analyzer::{Analyzer, CodeTracker, FactCollector, MaskRewriter, NameRe
 use crate::mask_sql::mask::{self, MaskedSource};
 use crate::mask_sql::mask_expressions::is_constant;
 use crate::mask_sql::splice::Splice;
+use crate::masking::safe_views::sealed_read_sql;
 use crate::names::scope::{
     EMITTED_COLUMN_COST, NAMES_PER_BUDGET_UNIT, QueryLevel, RangeEntry, RangeSource, UNKNOWN_ALIAS,
 };
@@ -381,7 +382,7 @@ impl Analyzer<'_> {
                     && table.definition.is_some()
                     && !resolver.is_inside_view()
                 {
-                    references.views.insert(table.oid);
+                    references.views.entry(table.oid).or_default().push(relation.location);
                 }
 
                 // If the user has masks, the relation may be replaced, which also analyses a view's
@@ -493,10 +494,13 @@ impl Analyzer<'_> {
 
         // A view that exposes masked columns is replaced with its definition, whose tables are
         // masked in turn. A security barrier keeps the client's conditions from running on rows
-        // that the view hides.
+        // that the view hides. A safe view is read itself, and nothing in it is masked.
         let mut view_query = None;
         let must_expand = must_follow_definition && is_view;
-        if must_expand && let Some(definition) = &relation.definition {
+        if masks.is_safe_view(relation.oid) {
+            let sealed_read = parse::parse_query(&sealed_read_sql(relation, resolver.catalog));
+            view_query = Some(rewriter.ok_or_refuse(sealed_read)?);
+        } else if must_expand && let Some(definition) = &relation.definition {
             let expanded = self.expand_view(relation, definition);
             let select = self.rewriter.ok_or_refuse(expanded)?;
             let query =

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use writ_model::implicit_code::{
     ColumnDependency, DefinitionVersions, FunctionBody, HookEvent, ImplicitCode, OrderingIndex,
     RelationConstraint, RelationConstraintKind, RelationHook, TriggerEvents, UserCast, UserDomain,
-    UserOperator,
+    UserOperator, ViewInputs,
 };
 
 use super::CatalogError;
@@ -30,6 +30,9 @@ pub(super) struct ImplicitCodeJson {
     keys: Vec<KeyRow>,
     ordering_indexes: Vec<(u32, String, Vec<i16>)>,
     versions: VersionsJson,
+    /// Without them, no view can be declared safe.
+    #[serde(default)]
+    view_inputs: ViewInputs,
 }
 
 #[derive(Deserialize)]
@@ -116,6 +119,7 @@ impl ImplicitCodeJson {
             keys: self.keys.into_iter().map(constraint_from_row).collect::<Result<_, _>>()?,
             ordering_indexes,
             versions: versions_from_json(self.versions),
+            view_inputs: self.view_inputs,
         })
     }
 }

@@ -280,6 +280,34 @@
         FROM pg_catalog.pg_partitioned_table AS p
         WHERE p.partdefid OPERATOR(pg_catalog.<>) 0::pg_catalog.oid
       ) AS s),
+    'view_inputs', pg_catalog.json_build_object(
+      'called_functions', (
+        SELECT COALESCE(pg_catalog.json_object_agg(s.caller, s.functions), '{}'::pg_catalog.json)
+        FROM (
+          SELECT COALESCE(r.ev_class, d.objid) AS caller, pg_catalog.json_agg(DISTINCT
+            COALESCE(o.oprcode::pg_catalog.oid, d.refobjid)::pg_catalog.int8) AS functions
+          FROM pg_catalog.pg_depend AS d
+          LEFT JOIN pg_catalog.pg_rewrite AS r ON d.classid OPERATOR(pg_catalog.=) 2618::pg_catalog.oid
+            AND r.oid OPERATOR(pg_catalog.=) d.objid
+          LEFT JOIN pg_catalog.pg_operator AS o ON d.refclassid OPERATOR(pg_catalog.=) 2617::pg_catalog.oid
+            AND o.oid OPERATOR(pg_catalog.=) d.refobjid
+          WHERE d.classid OPERATOR(pg_catalog.=) ANY ('{1255,2618}'::pg_catalog.oid[])
+            AND d.objid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
+            AND d.refclassid OPERATOR(pg_catalog.=) ANY ('{1255,2617}'::pg_catalog.oid[])
+          GROUP BY 1
+        ) AS s),
+      'invoker_views', ARRAY(
+        SELECT c.oid::pg_catalog.int8 FROM pg_catalog.pg_class AS c, pg_catalog.pg_options_to_table(c.reloptions) AS o
+        WHERE c.relkind OPERATOR(pg_catalog.=) 'v'::pg_catalog."char"
+          AND c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char"
+          AND CASE WHEN o.option_name OPERATOR(pg_catalog.=) 'security_invoker'::pg_catalog.text
+            THEN o.option_value::pg_catalog.bool END
+        ORDER BY 1),
+      'settings', (
+        SELECT pg_catalog.json_object_agg(s.name, pg_catalog.current_setting(s.name))
+        FROM pg_catalog.unnest(ARRAY['TimeZone', 'timezone_abbreviations', 'DateStyle', 'IntervalStyle', 'extra_float_digits',
+          'bytea_output', 'lc_monetary', 'lc_numeric', 'lc_time', 'array_nulls', 'default_text_search_config',
+          'gin_fuzzy_search_limit']::pg_catalog.text[]) AS s (name))),
     -- What is not told above has another row version once it was replaced.
     'versions', pg_catalog.json_build_object(
       'functions', (

@@ -78,10 +78,13 @@ fn column_value_hashes_query(columns: &[ColumnRef], rows_max: usize, condition: 
 #[must_use]
 pub fn role_hardening_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
     state.database.limited_roles.as_ref()?;
-    let problems =
-        map_role_plans(&state.catalog, state.sensitive_columns(), state.roles.iter(), |plan| {
-            plan.find_role_problems()
-        });
+    let problems = map_role_plans(
+        &state.catalog,
+        state.sensitive_columns(),
+        &state.declared_views,
+        state.roles.iter(),
+        |plan| plan.find_role_problems(),
+    );
 
     let mut findings = BTreeSet::new();
     for problem in problems.into_iter().flatten() {

@@ -50,7 +50,7 @@ pub struct RedactionRules {
     redacts_people: bool,
     /// True if the principal's access is unknown, so that everything is redacted.
     redacts_all: bool,
-    /// True if a statement may read a masked column: to compute its mask, or for a `Match`.
+    /// True if a statement may read a masked column: to compute its mask, for a `Match`, or in a safe view.
     pub(crate) may_read_real_values: bool,
 }
 
@@ -59,7 +59,8 @@ impl RedactionRules {
     /// detector's `tags`.
     #[must_use]
     pub fn new(masks: &ColumnMasks, tags: BTreeSet<usize>) -> Self {
-        let may_read_real_values = masks.may_match_any_column();
+        let may_read_real_values =
+            masks.may_match_any_column() || masks.declared_views().next().is_some();
         let mut hidden = Self { tags, may_read_real_values, ..Self::default() };
         for (schema, _, column, mask) in masks.iter() {
             if matches!(schema, "pg_catalog" | "information_schema") {

@@ -40,6 +40,7 @@ impl SessionLocalCatalog {
         let shared_catalog = &state.catalog;
         let ParsedCatalog { catalog, created_oids, has_fixed_snapshot, .. } =
             parse_partial_catalog(json, Some(shared_catalog)).map_err(|error| error.to_string())?;
+        let catalog = with_shared_settings(catalog, shared_catalog);
 
         // Find out whether the shared catalog is behind, because other sessions have created
         // relations. A new table is simply missing from it. A new view shows up as an omitted
@@ -89,4 +90,16 @@ impl SessionLocalCatalog {
         let (catalog, known) = &self.shared;
         !(Arc::ptr_eq(catalog, &state.catalog) && Arc::ptr_eq(known, &state.known_columns))
     }
+}
+
+/// Replaces the session's settings in its `catalog` with the main login's, under which safe views are computed.
+fn with_shared_settings(catalog: Catalog, shared: &Catalog) -> Catalog {
+    let settings = &shared.implicit_code().view_inputs.settings;
+    if catalog.implicit_code().view_inputs.settings == *settings {
+        return catalog;
+    }
+
+    let mut code = catalog.implicit_code().clone();
+    code.view_inputs.settings.clone_from(settings);
+    catalog.with_implicit_code(code)
 }

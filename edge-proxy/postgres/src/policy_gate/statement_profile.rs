@@ -4,6 +4,7 @@
 use writ_audit::record::{self, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
 use writ_decision::SensitiveColumns;
+use writ_decision::sensitivity::columns_read_through_safe_views;
 use writ_enforcement::StatementDecision;
 use writ_enforcement::profile::{
     may_copy_sensitive, may_involve_sensitive_columns, new_statement_profile,
@@ -35,6 +36,7 @@ pub(super) fn build_decision(
     let is_rewritten = rewritten.is_some();
     let mut profile =
         new_statement_profile(&facts, &policy, masks, &tags_of, is_masked, is_rewritten);
+    record_reads_of_safe_views(&mut profile, &facts, masks);
     let touched = touched_columns(&profile);
 
     // The record omits literals and bind values if they may be sensitive.
@@ -81,6 +83,27 @@ pub(super) fn build_decision(
             disclosure: None,
             redact_binds,
         },
+    }
+}
+
+/// Records the columns that the statement reads through safe views as unmasked, because its result has their real values or
+/// is computed from them.
+fn record_reads_of_safe_views(
+    profile: &mut StatementProfile,
+    facts: &StatementFacts,
+    masks: &ColumnMasks,
+) {
+    for column in columns_read_through_safe_views(facts, masks) {
+        let name = column.to_string();
+        profile.masked_columns.retain(|masked| *masked != name);
+
+        let reads = profile.reads.iter_mut();
+        for read in reads.filter(|it| it.schema == column.schema && it.relation == column.relation)
+        {
+            for used in read.columns.iter_mut().filter(|it| it.name == column.column) {
+                used.masked = false;
+            }
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use writ_model::approval::deployment::{
 };
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text::is_text_trust_tag;
+use writ_model::mask::is_safe_view_tag;
 use writ_model::{
     ApprovalId, ColumnRef, DatabaseKey, Delegation, DelegationAmounts, PrincipalId, PrincipalKind,
     Tag, Timestamp,
@@ -339,8 +340,8 @@ fn tag_copies(
 
     let mut events = Vec::new();
     for (column, tag) in copies {
-        // A tag that marks text as trusted or untrusted is not a mask, so it is not copied.
-        if columns_to_keep.contains(&column) || is_text_trust_tag(&tag) {
+        // A tag that marks text as trusted or untrusted, or a view as safe, is not a mask, so it is not copied.
+        if columns_to_keep.contains(&column) || is_text_trust_tag(&tag) || is_safe_view_tag(&tag) {
             continue;
         }
         let classification = ColumnClassification {

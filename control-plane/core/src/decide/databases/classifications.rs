@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text::{TRUSTED_TEXT, UNTRUSTED_TEXT, is_text_trust_tag};
 use writ_model::ids::DETECTED_TAGS;
+use writ_model::mask::{SAFE_VIEW_COLUMN, is_safe_view_tag};
 use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
 
 use crate::event::Event;
@@ -88,7 +89,8 @@ fn is_equivalent_report(stored: &ClassifiedColumns, reported: &[ColumnClassifica
 /// Returns the events that bring back the column tags that a restore from a backup has lost.
 ///
 /// `reported` has the newer classifications that a node still holds. Each of its tags is adopted
-/// where `state` has another tag or none. No column is marked as harmless this way.
+/// where `state` has another tag or none. No column is marked as harmless this way,
+/// and no view is declared safe.
 pub(crate) fn adopt_sensitive_tags(
     state: &ControlState,
     database: &DatabaseKey,
@@ -109,7 +111,7 @@ pub(crate) fn adopt_sensitive_tags(
     let mut detected = Vec::new();
     for entry in reported {
         let has_new_tag = entry.tag.is_some() && current_tag(&entry.column) != entry.tag.as_ref();
-        if !has_new_tag {
+        if !has_new_tag || entry.tag.as_ref().is_some_and(is_safe_view_tag) {
             continue;
         }
         if entry.source == ClassificationSource::Override {
@@ -200,7 +202,15 @@ pub(super) fn decide_override(
     is_new_tag: bool,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    if !ahead {
+    // Only the edges know the views, and they check the declaration.
+    let declares_view = tag.is_some_and(is_safe_view_tag);
+    if declares_view && column.column != SAFE_VIEW_COLUMN {
+        return Err(Refusal::Invalid(format!(
+            "this tag declares a whole view safe, but {column} is a column; use --safe-view"
+        )));
+    }
+
+    if !ahead && !declares_view {
         check_column_exists(state, database, column)?;
         if !is_new_tag && let Some(tag) = tag {
             check_tag_typo(state, tag)?;

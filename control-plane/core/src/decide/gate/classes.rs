@@ -3,6 +3,7 @@
 use writ_model::config::{ColumnClassification, Environment, StaleConfigAction};
 use writ_model::delegation::untrusted_text::{TRUSTED_TEXT, UNTRUSTED_TEXT};
 use writ_model::login::LoginOptions;
+use writ_model::mask::is_safe_view_tag;
 use writ_model::{ColumnRef, DatabaseKey, PrincipalId, PrincipalKind, Tag};
 
 use crate::event::{Event, approval_events, deployment_events, slack_events};
@@ -128,10 +129,10 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         Event::ClassificationOverridden { database, classification } => {
             override_may_widen_access(state, database, classification)
         }
-        // Removing a manual tag removes its protection, unless the tag marked the text as trusted.
+        // Removing a manual tag removes its protection, if it gave any.
         Event::ClassificationReset { database, column } => {
             let manual_tag = find_column_override(state, database, column).flatten();
-            manual_tag.is_some_and(|tag| tag.as_str() != TRUSTED_TEXT)
+            manual_tag.is_some_and(is_protective_tag)
         }
         Event::DisclosureIndexSet { settings } => {
             !settings.covers(&state.log.monitoring.disclosure_index)
@@ -190,6 +191,7 @@ fn override_may_widen_access(
 ) -> bool {
     match new.tag.as_ref().map(Tag::as_str) {
         None | Some(TRUSTED_TEXT) => true,
+        Some(_) if new.tag.as_ref().is_some_and(is_safe_view_tag) => true,
         Some(UNTRUSTED_TEXT) => false,
         // A new tag ends the screening of the column for the readers of that tag.
         Some(_) => !is_marked_harmless(state, database, &new.column),
@@ -271,5 +273,10 @@ fn is_marked_harmless(state: &ControlState, database: &DatabaseKey, column: &Col
 pub(super) fn count_protective_tags(state: &ControlState, database: &DatabaseKey) -> usize {
     let overrides =
         state.classifications.get(database).into_iter().flat_map(|it| it.overrides.iter());
-    overrides.filter(|it| it.tag.as_ref().is_some_and(|tag| tag.as_str() != TRUSTED_TEXT)).count()
+    overrides.filter(|it| it.tag.as_ref().is_some_and(is_protective_tag)).count()
+}
+
+/// Returns false for the tags that give access: those of trusted text and of safe views.
+fn is_protective_tag(tag: &Tag) -> bool {
+    tag.as_str() != TRUSTED_TEXT && !is_safe_view_tag(tag)
 }

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use writ_model::config::{ColumnClassification, Database, Environment};
 use writ_model::disclosure::DisclosureSettings;
+use writ_model::mask::is_safe_view_tag;
 use writ_model::text::pluralize;
 use writ_model::{ColumnRef, DatabaseKey, GroupName, PrincipalId, Tag, Timestamp};
 
@@ -387,6 +388,9 @@ fn classification_effect(
 
     // An override without a tag marks the column as harmless.
     let action = match &manual.tag {
+        Some(tag) if is_safe_view_tag(tag) => {
+            format!("declare the view {object} safe, so that masked principals get its real result")
+        }
         Some(tag) => format!("tag {object} as {tag}"),
         None => format!("unmask {object}"),
     };

@@ -6,6 +6,7 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use writ_model::delegation::untrusted_text::is_text_trust_tag;
+use writ_model::mask::is_safe_view_tag;
 
 use crate::command::Command;
 use crate::command::approvals::{ApprovalCommand, DeploymentCommand};
@@ -90,12 +91,15 @@ fn is_approval_command_exempt(command: &ApprovalCommand, event: &Event) -> bool 
         // A deployment (a schema migration) may copy sensitive columns, and the edge proxy reports
         // the copies so that they are tagged and masked. It tags only columns that have no tag,
         // which its classifier may do as well. Removing a tag, or setting one that describes trust
-        // in a column's text, is not exempt.
+        // in a column's text or declares a view safe, is not exempt.
         ApprovalCommand::Deployment { command: DeploymentCommand::Report(_), .. } => {
             let Event::ClassificationOverridden { classification, .. } = event else {
                 return false;
             };
-            classification.tag.as_ref().is_some_and(|tag| !is_text_trust_tag(tag))
+            classification
+                .tag
+                .as_ref()
+                .is_some_and(|tag| !is_text_trust_tag(tag) && !is_safe_view_tag(tag))
         }
 
         // These cause no guarded event.

@@ -76,6 +76,20 @@ fn an_edge_masks_the_copies_of_a_deployment_while_two_administrators_are_needed(
 }
 
 #[test]
+fn an_edge_cannot_declare_a_view_safe() {
+    let mut world = World::with_two_administrators();
+    world.ok(person("user:dana"), request_deployment(&world, "apr-1", "user:dana"));
+    world.ok(person(ADA), vote(&"apr-1".parse().expect("id"), true));
+    world.ok(person("user:dana"), start("apr-1", "own"));
+
+    let declared = world.ok(node("edge-1"), report_copy("safe_view.00"));
+    assert_eq!(kinds(&declared), ["deployment_reported"]);
+
+    let masked = world.ok(node("edge-1"), report_copy("pii.salary"));
+    assert_eq!(kinds(&masked), ["classification_overridden"], "control");
+}
+
+#[test]
 fn every_copy_is_masked_however_large_the_report_is() {
     let mut world = World::with_two_administrators();
     world.ok(person("user:dana"), request_deployment(&world, "apr-1", "user:dana"));

@@ -11,9 +11,10 @@ use writ_enforcement::cache::{DECISION_OVERHEAD_BYTES, DecisionCache};
 use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::{Authorization, ConnectCache, ConnectingClient, EngineState, PolicyInputs};
 use writ_model::config::{Database, EdgeConfig, Environment, LoginKind};
+use writ_model::mask::DeclaredView;
 use writ_model::{BasisDigest, Catalog, ColumnMasks, Denial, StatementFacts, Timestamp};
 use writ_policy::{ColumnSensitivity, Policies};
-use writ_postgres::decision::sensitive_columns;
+use writ_postgres::decision::{declared_views, sensitive_columns};
 use writ_postgres::hardening::LimitedRoles;
 use writ_postgres::{ShapeTemplate, StatementShape, derived_columns};
 
@@ -47,6 +48,8 @@ pub struct DatabaseState {
     pub catalog: Arc<Catalog>,
     /// The classifications of its columns.
     pub known_columns: Arc<KnownColumns>,
+    /// The views that are declared safe.
+    pub declared_views: Vec<Arc<DeclaredView>>,
     /// The privileges of its limited roles.
     pub roles: LimitedRoles,
     /// The time at which the catalog last changed.
@@ -87,6 +90,7 @@ impl DatabaseState {
         );
 
         Self {
+            declared_views: declared_views(&known_columns, &catalog),
             config,
             policies,
             database,
@@ -212,6 +216,13 @@ impl DatabaseState {
             sensitive,
             catalog,
         )?;
+
+        // A transaction's own DDL can end a declaration.
+        if std::ptr::eq(catalog, Arc::as_ptr(&self.catalog)) {
+            masks.add_declared_views(&self.declared_views);
+        } else {
+            masks.add_declared_views(&declared_views(&self.known_columns, catalog));
+        }
 
         if login != LoginKind::Main {
             masks.mark_for_limited_role();

@@ -76,10 +76,16 @@ async fn needed_privilege_repairs(state: &Arc<DatabaseState>) -> Repairs {
     let compare = move || {
         let own_roles = state.roles.iter().filter(|(_, privileges)| privileges.is_own());
         let mut repairs = Repairs::new();
-        map_role_plans(&state.catalog, state.sensitive_columns(), own_roles, |plan| {
-            let of_role = plan.repair_transactions().into_iter();
-            repairs.extend(of_role.map(|repair| (plan.role.name.clone(), repair)));
-        });
+        map_role_plans(
+            &state.catalog,
+            state.sensitive_columns(),
+            &state.declared_views,
+            own_roles,
+            |plan| {
+                let of_role = plan.repair_transactions().into_iter();
+                repairs.extend(of_role.map(|repair| (plan.role.name.clone(), repair)));
+            },
+        );
         repairs
     };
     tokio::task::spawn_blocking(compare).await.unwrap_or_default()

@@ -254,21 +254,27 @@ fn inspect_roles(state: &DatabaseState, roles: &[(LimitedRole, RolePrivileges)])
     let mut indexes = BTreeSet::new();
 
     let roles = roles.iter().map(|(role, privileges)| (role, privileges));
-    map_role_plans(&state.catalog, state.sensitive_columns(), roles, |plan| {
-        // An extended role has most problems of its base role, and these are listed once.
-        for problem in plan.find_role_problems() {
-            let key = (plan.role.kind, problem.object.clone(), problem.description.clone());
-            let is_repeated = of_base_roles.contains(&key);
-            if plan.role.is_base() {
-                of_base_roles.insert(key);
+    map_role_plans(
+        &state.catalog,
+        state.sensitive_columns(),
+        &state.declared_views,
+        roles,
+        |plan| {
+            // An extended role has most problems of its base role, and these are listed once.
+            for problem in plan.find_role_problems() {
+                let key = (plan.role.kind, problem.object.clone(), problem.description.clone());
+                let is_repeated = of_base_roles.contains(&key);
+                if plan.role.is_base() {
+                    of_base_roles.insert(key);
+                }
+                if !is_repeated {
+                    inspection.problems.push(problem);
+                }
             }
-            if !is_repeated {
-                inspection.problems.push(problem);
-            }
-        }
-        grants.push(plan.grants_sql());
-        indexes.extend(plan.readable.ordering_indexes());
-    });
+            grants.push(plan.grants_sql());
+            indexes.extend(plan.readable.ordering_indexes());
+        },
+    );
 
     grants.retain(|sql| !sql.is_empty());
     inspection.grants_sql = grants.join("\n\n");
