@@ -225,7 +225,9 @@ impl PostgresDatabase {
                 && let Some(after) = self.state()
                 && let Some(restored) = after.roles.by_name.get(&role.name)
             {
-                differences = restored.privileges.differing_settings();
+                // A difference that appeared during the attempt has not been tried yet.
+                let remaining = restored.privileges.differing_settings();
+                differences.retain(|setting| remaining.contains(setting));
             }
             attempted.insert(role.name.clone(), differences);
         }
