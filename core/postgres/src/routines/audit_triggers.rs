@@ -21,6 +21,8 @@ pub(crate) struct FunctionWrite {
     columns: Vec<SourceColumn>,
     /// True if whole rows are written.
     by_name: bool,
+    /// True if the written values may come from a query, and not only from the function's arguments.
+    may_query: bool,
 }
 
 /// Columns that a trigger writes, and the tokens of the written values.
@@ -30,6 +32,8 @@ pub(crate) struct StoredColumns<'t> {
     /// True if whole rows are written. Each column then derives from the source column of the same
     /// name, if there is one.
     pub(crate) by_name: bool,
+    /// For one item of a select list, the FROM clause whose tables it reads.
+    pub(crate) from_clause: &'t [String],
 }
 
 /// The tokens of a trigger function, with the trigger's relation and arguments.
@@ -63,14 +67,14 @@ impl<'t> TriggerBodyScan<'_, 't> {
                     ("update", _) => self.add_update_writes(statement, index + 1, &mut writes),
                     // Any other word before a parenthesis may be the name of a function.
                     (_, Some("(")) => {
-                        called_functions.insert(token);
+                        called_functions.insert((token, index + 1));
                     }
                     _ => {}
                 }
             }
 
-            for name in called_functions {
-                self.add_called_function_writes(name, statement, &mut writes);
+            for (name, arguments_start) in called_functions {
+                self.add_called_function_writes(name, statement, arguments_start, &mut writes);
             }
         }
 
@@ -83,14 +87,42 @@ impl<'t> TriggerBodyScan<'_, 't> {
         &self,
         name: &str,
         statement: &'t [String],
+        arguments_start: usize,
         found: &mut Vec<StoredColumns<'t>>,
     ) {
+        // An argument can name a value that another part of the statement has read.
+        let arguments = parse_paren_list(statement, arguments_start)
+            .and_then(|(_, end)| statement.get(arguments_start..end))
+            .filter(|it| it.len() == "()".len() || !may_read_other_values(statement));
+
         let of_users = self.catalog.functions().iter().filter(|f| f.oid >= FIRST_USER_OID);
         for function in of_users.filter(|f| f.name.to_lowercase() == name) {
-            for FunctionWrite { columns, by_name } in self.function_writes(function.oid) {
-                found.push(StoredColumns { columns, source_tokens: statement, by_name });
+            for FunctionWrite { columns, by_name, may_query } in self.function_writes(function.oid)
+            {
+                let source_tokens = match arguments {
+                    Some(arguments) if !may_query => arguments,
+                    _ => statement,
+                };
+                found.push(StoredColumns { columns, source_tokens, by_name, from_clause: &[] });
             }
         }
+    }
+
+    /// Returns true if a function, or one that it calls, names the trigger's table or has dynamic SQL.
+    fn may_query_trigger_table(&self, function: u32, seen: &mut BTreeSet<u32>) -> bool {
+        if !seen.insert(function) {
+            return false;
+        }
+        let body = self.catalog.function_body(function).and_then(|body| body.body.as_deref());
+        let words = BTreeSet::from_iter(derived_columns::tokenize(body.unwrap_or_default()));
+        if words.contains("execute") || words.contains(&self.trigger_table.name.to_lowercase()) {
+            return true;
+        }
+
+        let mut of_users = self.catalog.functions().iter().filter(|f| f.oid >= FIRST_USER_OID);
+        of_users.any(|f| {
+            words.contains(&f.name.to_lowercase()) && self.may_query_trigger_table(f.oid, seen)
+        })
     }
 
     fn function_writes(&self, function: u32) -> Vec<FunctionWrite> {
@@ -103,9 +135,12 @@ impl<'t> TriggerBodyScan<'_, 't> {
         let text = body.unwrap_or_default();
         let tokens = derived_columns::tokenize(text);
         let stored = TriggerBodyScan { tokens: &tokens, ..*self }.written_columns();
+        let may_query =
+            !stored.is_empty() && self.may_query_trigger_table(function, &mut BTreeSet::new());
         let stored: Vec<_> = stored
             .into_iter()
-            .map(|all| FunctionWrite { columns: all.columns, by_name: all.by_name })
+            .filter(|it| !is_clock_or_role(it.source_tokens))
+            .map(|it| FunctionWrite { columns: it.columns, by_name: it.by_name, may_query })
             .collect();
         self.cache.borrow_mut().insert(function, stored.clone());
         stored
@@ -204,18 +239,36 @@ impl<'t> TriggerBodyScan<'_, 't> {
         let dynamic_source = if is_dynamic { Some(statement) } else { None };
         let first_row =
             if is_dynamic { None } else { Self::first_values_row(statement, source_start) };
+        let plain_select = if is_dynamic { None } else { split_plain_select(source) };
 
         for relation in relations {
             let column_names: Vec<String> = match &column_list {
                 Some(listed) if !is_dynamic => listed.iter().map(|name| name.concat()).collect(),
                 _ => relation.columns.iter().map(|column| column.name.to_lowercase()).collect(),
             };
+            let filled_names = match &plain_select {
+                Some(select) if column_list.is_some() => {
+                    columns_of_unknown_origin(&column_names, select, statement)
+                }
+                _ => column_names.clone(),
+            };
             writes.extend(Self::inserted_columns(
                 relation,
-                &column_names,
+                &filled_names,
                 first_row.as_deref(),
                 statement,
             ));
+            if let Some((items, from_clause)) = &plain_select {
+                for (name, &source_tokens) in column_names.iter().zip(items) {
+                    let columns = columns_matching(relation, |column| column == name);
+                    writes.push(StoredColumns {
+                        columns,
+                        source_tokens,
+                        by_name: false,
+                        from_clause,
+                    });
+                }
+            }
             if let Some(set_clause) = set_clause {
                 writes.extend(set_clause_columns(relation, set_clause, dynamic_source));
             }
@@ -246,7 +299,12 @@ impl<'t> TriggerBodyScan<'_, 't> {
             let mut writes = Vec::new();
             for (name, &value) in names.iter().zip(values) {
                 let columns = columns_matching(relation, |column| column == name);
-                writes.push(StoredColumns { columns, source_tokens: value, by_name: false });
+                writes.push(StoredColumns {
+                    columns,
+                    source_tokens: value,
+                    by_name: false,
+                    from_clause: &[],
+                });
             }
             return writes;
         }
@@ -254,7 +312,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
         // The positions are unknown, so the whole statement is the source of every column.
         let is_filled = |column: &str| names.iter().any(|name| name == column);
         let columns = columns_matching(relation, is_filled);
-        vec![StoredColumns { columns, source_tokens: statement, by_name: true }]
+        vec![StoredColumns { columns, source_tokens: statement, by_name: true, from_clause: &[] }]
     }
 
     /// Returns the tokens that follow the `DO UPDATE` of an upsert, if there is one.
@@ -274,6 +332,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
             columns: columns_matching(relation, |_| true),
             source_tokens: statement,
             by_name: true,
+            from_clause: &[],
         }));
     }
 
@@ -307,6 +366,7 @@ fn set_clause_columns<'t>(
         columns: columns_matching(relation, |column| assigned.iter().any(|token| token == column)),
         source_tokens: text.unwrap_or(assigned),
         by_name: false,
+        from_clause: &[],
     })
 }
 
@@ -343,4 +403,86 @@ fn parse_paren_list(statement: &[String], at: usize) -> Option<(Vec<&[String]>, 
 /// Returns true for `row.*`, which expands to one value per column.
 fn is_row_star(value: &[String]) -> bool {
     matches!(value, [.., dot, star] if dot == "." && star == "*")
+}
+
+/// Returns true if a statement can give a name to a value, or pass one on in a setting.
+fn may_read_other_values(statement: &[String]) -> bool {
+    const WORDS: [&str; 6] = ["from", "using", "execute", "returning", "excluded", "set_config"];
+    statement.iter().any(|token| WORDS.contains(&token.as_str()))
+}
+
+/// Returns the `names` in an INSERT's column list, without those whose origin their item of the select list shows.
+fn columns_of_unknown_origin(
+    names: &[String],
+    (items, from_clause): &PlainSelect<'_>,
+    statement: &[String],
+) -> Vec<String> {
+    // A star, a comment or a string can shift the items, and a nested query can rename a value.
+    let is_uncertain =
+        |token: &String| matches!(token.as_str(), "*" | "-" | "|" | "union" | "with" | "returning");
+    let tables: Vec<&String> = from_clause.iter().take_while(|token| *token != "where").collect();
+    let has_nested_query = from_clause.iter().any(|token| token == "select")
+        || tables.iter().any(|token| *token == "(");
+    if names.len() != items.len() || has_nested_query || statement.iter().any(is_uncertain) {
+        return names.to_vec();
+    }
+
+    let mut unknown = Vec::new();
+    for (name, item) in names.iter().zip(items) {
+        let is_known = match item {
+            // The name of a table stands for its whole row.
+            [word] => !tables.contains(&word),
+            [_, dot, _] if dot == "." => true,
+            _ => is_clock_or_role(item),
+        };
+        if !is_known {
+            unknown.push(name.clone());
+        }
+    }
+    unknown
+}
+
+/// Returns true for a value that is only the time, the role or the trigger's operation.
+fn is_clock_or_role(value: &[String]) -> bool {
+    match value {
+        [word] => {
+            matches!(word.as_str(), "current_timestamp" | "current_user" | "session_user" | "tg_op")
+        }
+        [name, open, close] => {
+            matches!(name.as_str(), "now" | "clock_timestamp") && open == "(" && close == ")"
+        }
+        _ => false,
+    }
+}
+
+/// The items of a select list, and the clauses after it.
+type PlainSelect<'t> = (Vec<&'t [String]>, &'t [String]);
+
+/// Splits `SELECT a, b FROM …` at the commas and at FROM. Returns `None` for any other source of rows.
+fn split_plain_select(source: &[String]) -> Option<PlainSelect<'_>> {
+    let (first, rest) = source.split_first()?;
+    if first != "select" {
+        return None;
+    }
+
+    let mut items = Vec::new();
+    let mut depth = 0_usize;
+    let mut start = 0;
+    for (place, token) in rest.iter().enumerate() {
+        match token.as_str() {
+            "(" | "[" => depth += 1,
+            ")" | "]" => depth = depth.saturating_sub(1),
+            "," | "from" if depth == 0 => {
+                items.push(rest.get(start..place)?);
+                start = place + 1;
+                if token == "from" {
+                    return Some((items, rest.get(start..)?));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    items.push(rest.get(start..)?);
+    Some((items, &[]))
 }

@@ -157,17 +157,22 @@ fn add_other_table_sources(
     derived: &mut BTreeSet<DerivedColumn>,
 ) {
     let table = scan.trigger_table;
-    for StoredColumns { columns, source_tokens, by_name } in scan.written_columns() {
+    for StoredColumns { columns, source_tokens, by_name, from_clause } in scan.written_columns() {
         // Keep only the trigger's own table: another named relation may be the audit table itself.
         let mut sources = sources_of(source_tokens);
         sources.retain(|from| from.relation == table.oid);
+
+        // The FROM clause of an INSERT … SELECT says which other tables a value comes from.
+        if !from_clause.is_empty() {
+            sources.extend(mentioned_columns(scan.catalog, table, source_tokens, from_clause));
+        }
 
         for &column in columns.iter().filter(|column| column.relation != table.oid) {
             // In a copy of a whole row, a column with a namesake derives only from that.
             let namesake =
                 if by_name { same_named_column(scan.catalog, column, table) } else { None };
             for &from in &sources {
-                if namesake.is_none_or(|namesake| from == namesake) {
+                if from != column && namesake.is_none_or(|namesake| from == namesake) {
                     derived.insert(DerivedColumn { column, from });
                 }
             }

@@ -110,3 +110,50 @@ fn a_copy_at_the_end_of_a_long_function_has_the_tags_of_its_source() {
     assert_eq!(server.run_script(&schema), "");
     assert_eq!(Vec::from_iter(columns_derived_from_ssn(&server)), ["log.v", "people.bucket"]);
 }
+
+const CALLS: &str = r#"
+CREATE TABLE people (id int PRIMARY KEY, ssn text); CREATE TABLE orders (person int);
+CREATE TABLE log (context int, v text); CREATE TABLE contexts (id int); CREATE TABLE keys (id int);
+CREATE TABLE passed (v text, at timestamptz); CREATE TABLE aliased (v text); CREATE TABLE queried (v text);
+CREATE TABLE renamed (v text); CREATE TABLE worded (v text);
+CREATE TABLE selected (person int, v text, at timestamptz); CREATE TABLE letters (person int, v text);
+CREATE FUNCTION context() RETURNS int LANGUAGE sql AS 'INSERT INTO contexts VALUES (1) RETURNING id';
+CREATE FUNCTION note_key(i int) RETURNS int LANGUAGE sql AS 'INSERT INTO keys VALUES (i) RETURNING id';
+CREATE FUNCTION pass(x text) RETURNS void LANGUAGE sql AS 'INSERT INTO passed VALUES (x, now())';
+CREATE FUNCTION pass_alias(x text) RETURNS void LANGUAGE sql AS 'INSERT INTO aliased VALUES (x)';
+CREATE FUNCTION look_up(i int) RETURNS text LANGUAGE sql AS 'SELECT ssn FROM people WHERE id = i';
+CREATE FUNCTION copy_of(i int) RETURNS int LANGUAGE sql AS 'INSERT INTO queried VALUES (look_up(i)) RETURNING 1';
+CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$
+  BEGIN
+    INSERT INTO log VALUES (context() + note_key(NEW.id) + copy_of(NEW.id), NEW.ssn);
+    PERFORM pass(NEW.ssn);
+    PERFORM pass_alias(x) FROM (SELECT NEW.ssn AS x) AS s;
+    INSERT INTO selected (person, v, at) SELECT NEW.id, NEW.ssn, now();
+    INSERT INTO renamed (v) SELECT x FROM (SELECT NEW.ssn AS x) AS s;
+    INSERT INTO worded (v) SELECT 'changed from ' || OLD.ssn;
+    RETURN NEW;
+  END $$;
+CREATE TRIGGER keep AFTER UPDATE ON people FOR EACH ROW EXECUTE FUNCTION keep();
+CREATE FUNCTION write() RETURNS trigger LANGUAGE plpgsql AS $$
+  BEGIN INSERT INTO letters SELECT id, ssn FROM people WHERE id = NEW.person; RETURN NEW; END $$;
+CREATE TRIGGER write AFTER INSERT ON orders FOR EACH ROW EXECUTE FUNCTION write();
+"#;
+
+#[test]
+fn only_the_columns_that_can_receive_a_value_derive_from_it() {
+    let server = PostgresServer::start();
+    assert_eq!(server.run_script(CALLS), "");
+    assert_eq!(
+        Vec::from_iter(columns_derived_from_ssn(&server)),
+        [
+            "aliased.v",
+            "letters.v",
+            "log.v",
+            "passed.v",
+            "queried.v",
+            "renamed.v",
+            "selected.v",
+            "worded.v"
+        ]
+    );
+}
