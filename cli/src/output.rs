@@ -1,7 +1,7 @@
 //! Prints command output as tables for people or as JSON for programs. Both come from the same
 //! rows.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use comfy_table::{ContentArrangement, Table, presets};
 use serde_json::Value;
@@ -29,6 +29,17 @@ pub(crate) fn print_line(text: &str) {
 /// Prints a note on standard error.
 pub(crate) fn print_note(text: &str) {
     eprintln!("{}", escape_unprintable(text));
+}
+
+/// Asks a question if standard input is a terminal. Returns true if the answer is yes, or if nobody can answer.
+pub(crate) fn confirm(question: &str) -> bool {
+    if !io::stdin().is_terminal() {
+        return true;
+    }
+    eprint!("\n{question} [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).is_ok()
+        && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
 /// A progress reporter that prints at most one line every five seconds.

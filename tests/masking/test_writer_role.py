@@ -427,7 +427,7 @@ def test_row_security_never_gives_the_role_other_rows(dev):
     dev.direct("CREATE TABLE fenced AS SELECT generate_series(1, 3) AS n; ALTER TABLE fenced ENABLE ROW LEVEL SECURITY;"
                "CREATE POLICY low ON fenced USING (n < 2)")
     until("the refusal", lambda: "row security" in dev.psql("DEVELOPER", query, check=False).stderr)
-    assert re.search(r"public.fenced +row security", harden(dev, "--check").stdout)
+    assert "row security on public.fenced" in harden(dev, "--check").stdout
     dev.direct("ALTER TABLE fenced FORCE ROW LEVEL SECURITY")
     until("the same rows", lambda: dev.psql("DEVELOPER", query, check=False).stdout == "1\n")
     dev.direct("CREATE POLICY owner ON fenced USING (current_user = 'shop_app')")
@@ -444,7 +444,7 @@ def test_a_trigger_that_reads_a_masked_column_is_explained(dev):
     until("the grants", lambda: can_read(dev, "visits", "customer"))
     said = error(dev, "INSERT INTO visits VALUES (1)")
     assert "permission denied for table customers" in said and "writ databases harden shop --check" in said, said
-    assert re.search(r"public.visits .*check_visit.*SECURITY DEFINER", harden(dev, "--check").stdout)
+    assert re.search(r"check_visit on public.visits\n.*public.customers.ssn.*\n.*check_visit.*SECURITY DEFINER", harden(dev, "--check").stdout)
     dev.direct("ALTER FUNCTION check_visit SECURITY DEFINER; REVOKE EXECUTE ON FUNCTION check_visit FROM PUBLIC")
     assert dev.psql("DEVELOPER", "INSERT INTO visits VALUES (1)") == "INSERT 0 1"
     until("the advice to go", lambda: "visits" not in harden(dev, "--check").stdout)

@@ -7,10 +7,13 @@ mod rules;
 
 pub(crate) use file::parse_yaml;
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use writ_decision::limited_roles::SchemaObstacle;
+use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
 use writ_proto::v1::change::Change;
 use writ_proto::v1::command::Command;
@@ -24,7 +27,7 @@ use crate::client::{self, AdminClient};
 use crate::commands::approvals::templates;
 use crate::commands::{databases, harden, policy};
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{OutputFormat, print_note, print_result, say};
+use crate::output::{OutputFormat, confirm, print_note, print_result, say};
 use crate::settings::ClientSettings;
 use crate::setup::token::IssuedToken;
 
@@ -44,6 +47,11 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     let planned = build_plan(settings, &mut admin, &manifest, args).await?;
 
     let changes = show_plan(settings, &planned, args);
+    let mut shown = BTreeMap::new();
+    for entry in planned.steps.iter().filter_map(|(step, _)| entry_with_roles(step)) {
+        let obstacles = harden::preview_new_entry(settings, &mut admin, entry).await;
+        shown.insert(qualified_name(&entry.environment, &entry.name), obstacles);
+    }
     let changes_json: Value = changes.iter().map(ShownChange::to_json).collect();
     let mut result_json = json!({ "changes": changes_json, "applied": false });
     if changes.is_empty() || args.dry_run {
@@ -52,12 +60,13 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     }
 
     check_removals_allowed(&changes, args)?;
-    if !args.yes && !prompt_to_confirm() {
+    if !args.yes && !confirm("Apply these changes?") {
         return Err(Failure::other("nothing was applied"));
     }
 
     propose_templates_early(settings, &planned, args).await;
-    let next_steps = execute_plan(settings, &mut admin, planned, args, &mut result_json).await?;
+    let next_steps =
+        execute_plan(settings, &mut admin, planned, args, &shown, &mut result_json).await?;
 
     let (added, changed, removed) = count_changes(&changes);
     let epoch = &result_json["epoch"];
@@ -171,6 +180,7 @@ async fn execute_plan(
     admin: &mut AdminClient,
     ApplyPlan { mut steps, templates }: ApplyPlan,
     args: &ApplyArgs,
+    shown: &BTreeMap<String, Vec<SchemaObstacle>>,
     result_json: &mut Value,
 ) -> Result<String> {
     // If a second administrator must approve a change of the policies, they get a report of its
@@ -194,8 +204,10 @@ async fn execute_plan(
     result_json["epoch"] = json!(applied.epoch);
 
     let mut next_steps = String::new();
-    for (step, _) in &steps {
-        next_steps += &set_up_roles(settings, admin, step, applied.epoch).await?;
+    for entry in steps.iter().filter_map(|(step, _)| entry_with_roles(step)) {
+        let shown = shown.get(&qualified_name(&entry.environment, &entry.name));
+        let shown = shown.map_or(&[][..], Vec::as_slice);
+        next_steps += &set_up_roles(settings, admin, entry, applied.epoch, shown).await?;
     }
 
     // A template's SQL must be analyzed by the proxy (edge) for its database, so templates are
@@ -213,25 +225,27 @@ async fn execute_plan(
     Ok(next_steps)
 }
 
-/// If `step` has added or changed a database with limited roles, has an edge set them up. Returns the remaining steps.
+/// Returns the new entry if `step` adds or changes a database with limited roles.
+fn entry_with_roles(step: &Step) -> Option<&v1::Database> {
+    let Change::Command(v1::Command { command: Some(Command::AddDatabase(add)) }) = &step.change
+    else {
+        return None;
+    };
+    add.database.as_ref().filter(|entry| !entry.no_roles)
+}
+
+/// Has an edge set up the roles of a new entry. Returns the remaining steps.
 async fn set_up_roles(
     settings: &ClientSettings,
     admin: &mut AdminClient,
-    step: &Step,
+    entry: &v1::Database,
     epoch: u64,
+    shown: &[SchemaObstacle],
 ) -> Result<String> {
-    let Change::Command(v1::Command { command: Some(Command::AddDatabase(add)) }) = &step.change
-    else {
-        return Ok(String::new());
-    };
-    let Some(entry) = add.database.as_ref().filter(|entry| !entry.no_roles) else {
-        return Ok(String::new());
-    };
-
     if !databases::is_reached_in_time(admin, entry, epoch).await? {
         return Ok(format!("\nLeft to do: {}", databases::create_roles_later_hint(entry)));
     }
-    match harden::set_up_new_roles(settings, entry, None).await {
+    match harden::set_up_new_roles(settings, entry, None, shown).await {
         Ok(()) => Ok(String::new()),
         Err(failure) => Ok(format!("\nLeft to do: {failure}")),
     }
@@ -379,17 +393,6 @@ fn added_user_id(step: &Step) -> Option<&str> {
         return None;
     };
     Some(add.principal.as_ref()?.id.as_str()).filter(|id| id.starts_with("user:"))
-}
-
-/// Asks the user, if there is one.
-fn prompt_to_confirm() -> bool {
-    if !std::io::stdin().is_terminal() {
-        return true;
-    }
-    eprint!("\nApply these changes? [y/N] ");
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).is_ok()
-        && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
 /// Reads and parses the file that `args` names.

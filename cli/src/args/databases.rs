@@ -71,7 +71,7 @@ pub(crate) enum DatabasesCommand {
 pub(crate) struct HardenArgs {
     /// Name of the database, or ENVIRONMENT/NAME
     pub(crate) name: String,
-    /// Check the roles' privileges instead of printing the script; exit with 1 if they differ
+    /// List wrong privileges, and the triggers, views and policies that fail under the roles; exit with 1 if there are any
     #[arg(long, conflicts_with = "apply")]
     pub(crate) check: bool,
     /// Have an edge create or reset the roles, and drop unused ones

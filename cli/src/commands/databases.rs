@@ -8,8 +8,8 @@ use writ_model::config::{BEHIND_POOLER_REASON, CredentialRef, Database, Database
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::harden;
 use super::policy::safe_views;
+use super::{derived_masks, harden};
 use crate::args::{AddDatabase, DatabasesCommand, PoolingMode, RoleOptions, TlsMode};
 use crate::client::{self, AdminClient};
 use crate::engines;
@@ -143,6 +143,8 @@ async fn add_database(settings: &ClientSettings, args: AddDatabase) -> Result<Co
     }
 
     let mut admin = client::connect(settings).await?;
+    let shown = harden::preview_new_entry(settings, &mut admin, &database).await;
+    harden::confirm_obstacles(&shown)?;
     let command = Command::AddDatabase(v1::AddDatabase { database: Some(database.clone()) });
     let reply = client::submit(&mut admin, command).await?;
 
@@ -183,7 +185,7 @@ async fn add_database(settings: &ClientSettings, args: AddDatabase) -> Result<Co
 
     if roles_note.is_some() {
         match reachability.edge_that_connected() {
-            Some(_) => harden::set_up_new_roles(settings, &database, administrator).await?,
+            Some(_) => harden::set_up_new_roles(settings, &database, administrator, &shown).await?,
             None => print_note(&format!("note: {}", create_roles_later_hint(&database))),
         }
     }
@@ -554,11 +556,14 @@ async fn show_classifications(
     only_column: Option<String>,
     include_harmless: bool,
 ) -> Result<CommandOutcome> {
-    let request = v1::ShowClassificationRequest { database };
+    let request = v1::ShowClassificationRequest { database: database.clone() };
     let reply = client::connect(settings).await?.show_classification(request).await?.into_inner();
     let is_classified = !reply.columns.is_empty();
 
     let mut rows: Vec<Value> = reply.columns.into_iter().map(classification_row).collect();
+    if is_classified {
+        derived_masks::add_to_rows(settings, &database, &mut rows).await;
+    }
     if let Some(column) = &only_column {
         rows.retain(|row| row["column"] == json!(column));
     } else if !include_harmless {

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use writ_decision::limited_roles::{
     AdministratorLogin, RoleAction, RoleReport, RoleRequest, RoleSetupError, RoleStatus,
+    SchemaObstacle,
 };
 use writ_model::config::{Database, LoginKind};
 use writ_model::database_reference::qualified_name;
@@ -10,12 +11,16 @@ use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use super::databases::{set_role_options, wait_until_edge_serves};
+use super::harden_report::format_obstacles;
 use crate::args::{AdministratorOptions, HardenArgs};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{OutputFormat, print_json, print_note, print_rows_wrapped};
+use crate::output::{OutputFormat, confirm, print_json, print_note, print_rows_wrapped, say};
 use crate::role_client::ask_edge;
 use crate::settings::ClientSettings;
+
+/// The most derived masks that `--check` lists.
+const LISTED_MASKS_MAX: usize = 10;
 
 const PROBLEM_COLUMNS: [(&str, &str); 3] =
     [("ROLE", "role"), ("OBJECT", "object"), ("PROBLEM", "description")];
@@ -43,14 +48,20 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
     let mut new_entry = entry.clone();
     set_role_options(&mut new_entry, &args.roles);
     let has_new_settings = new_entry != entry;
+    let mut shown = Vec::new();
     if has_new_settings || entry.no_roles {
         new_entry.no_roles = false;
+        shown = target.preview_roles(&entry).await;
+        confirm_obstacles(&shown)?;
         change_entry(&target, &mut admin, new_entry, has_new_settings, &request).await?;
     }
 
-    let report = target.ask(&request).await?;
+    let mut report = target.ask(&request).await?;
+    if settings.format == OutputFormat::Table && report.obstacles == shown {
+        report.obstacles.clear();
+    }
     print_roles(&args.name, &report);
-    print_problems(settings, &report);
+    print_problems(&target, &report);
     Ok(CommandOutcome::Done)
 }
 
@@ -68,6 +79,26 @@ impl RoleTarget<'_> {
         match ask_edge(self.settings, self.database, self.edge, request).await? {
             Err(RoleSetupError::NotPermitted(reason)) => Err(self.offer_choices(&reason)),
             answer => Ok(answer?),
+        }
+    }
+
+    /// If the database's `current` entry has no roles, prints and returns the objects that will fail under them.
+    async fn preview_roles(&self, current: &v1::Database) -> Vec<SchemaObstacle> {
+        if !current.no_roles {
+            return Vec::new();
+        }
+        match self.ask(&RoleRequest::new(RoleAction::Check)).await {
+            Ok(report) => {
+                print_obstacles(self.database, &report);
+                report.obstacles
+            }
+            Err(failure) => {
+                let database = self.database;
+                print_note(&format!(
+                    "note: could not check what will fail under the roles of {database}: {failure}"
+                ));
+                Vec::new()
+            }
         }
     }
 
@@ -146,21 +177,59 @@ pub(crate) fn announce_roles(database: &Database) -> Option<String> {
     Some(text)
 }
 
-/// Sets up the roles of an entry that an edge already serves, and prints the result as notes.
+/// If `entry` turns on the roles of an existing database, prints and returns the objects that will fail under them.
+pub(crate) async fn preview_new_entry(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    entry: &v1::Database,
+) -> Vec<SchemaObstacle> {
+    if entry.no_roles {
+        return Vec::new();
+    }
+    let database = &qualified_name(&entry.environment, &entry.name);
+    match client::find_database(admin, database).await {
+        Ok(current) => RoleTarget { settings, database, edge: None }.preview_roles(&current).await,
+        Err(_) => Vec::new(),
+    }
+}
+
+/// Lets a user at a terminal stop before the roles take effect.
+pub(super) fn confirm_obstacles(obstacles: &[SchemaObstacle]) -> Result<()> {
+    if obstacles.is_empty() || confirm("Turn the roles on although these objects will fail?") {
+        return Ok(());
+    }
+    Err(Failure::other("nothing was changed"))
+}
+
+/// Sets up the roles of an entry that an edge already serves, and prints the result as notes. `shown` has the objects that
+/// a preview has printed.
 pub(crate) async fn set_up_new_roles(
     settings: &ClientSettings,
     entry: &v1::Database,
     administrator: Option<AdministratorLogin>,
+    shown: &[SchemaObstacle],
 ) -> Result<()> {
     let database = &qualified_name(&entry.environment, &entry.name);
     let target = RoleTarget { settings, database, edge: None };
     let request = RoleRequest { administrator, ..RoleRequest::new(RoleAction::Apply) };
 
-    let report = target.ask(&request).await.map_err(|failure| {
-        Failure::other(format!(
-            "{failure}. Until then, {database} refuses sessions that have masks"
-        ))
-    })?;
+    let report = match target.ask(&request).await {
+        Ok(report) => report,
+        Err(failure) => {
+            // Whoever creates the roles should know what fails under them.
+            if shown.is_empty()
+                && let Ok(report) = target.ask(&RoleRequest::new(RoleAction::Check)).await
+            {
+                print_obstacles(database, &report);
+            }
+            return Err(Failure::other(format!(
+                "{failure}. Until then, {database} refuses sessions that have masks"
+            )));
+        }
+    };
+    if report.obstacles != shown {
+        print_obstacles(database, &report);
+    }
     print_roles(&entry.name, &report);
     print_notes(&report);
     if !report.problems.is_empty() {
@@ -188,18 +257,56 @@ fn print_roles(database: &str, report: &RoleReport) {
     print_note(&text);
 }
 
-fn print_problems(settings: &ClientSettings, report: &RoleReport) {
+fn print_obstacles(database: &str, report: &RoleReport) {
+    if let Some(text) = format_obstacles(database, report) {
+        print_note(&format!("\n{text}"));
+    }
+}
+
+fn print_problems(target: &RoleTarget<'_>, report: &RoleReport) {
+    let format = target.settings.format;
     let mut rows: Vec<Value> = Vec::new();
     for it in &report.problems {
         rows.push(json!({ "role": it.role, "problem": it.kind, "object": it.object, "description": it.description }));
     }
-    print_rows_wrapped(
-        settings.format,
-        &PROBLEM_COLUMNS,
-        &rows,
-        "the roles have the right privileges",
-    );
+
+    if format == OutputFormat::Json {
+        for it in &report.obstacles {
+            let commands: Vec<&String> = it.commands.iter().map(|(_, command)| command).collect();
+            rows.push(json!({
+                "problem": it.kind, "object": it.object, "description": it.causes.join(" "), "sql": it.sql, "commands": commands,
+            }));
+        }
+    }
+    if !rows.is_empty() || report.obstacles.is_empty() {
+        print_rows_wrapped(format, &PROBLEM_COLUMNS, &rows, "the roles have the right privileges");
+    }
+
+    if format == OutputFormat::Table
+        && let Some(text) = format_obstacles(target.database, report)
+    {
+        say!("\n{text}");
+    }
     print_notes(report);
+}
+
+/// Lists the masks that surprise: those on columns that are filled from sensitive ones.
+fn print_derived_masks(database: &str, report: &RoleReport) {
+    if report.derived_masks.is_empty() {
+        return;
+    }
+
+    let mut text =
+        "These columns are masked because they are filled from sensitive ones:".to_owned();
+    for mask in report.derived_masks.iter().take(LISTED_MASKS_MAX) {
+        text += &format!("\n  {}, from {}", mask.column, super::derived_masks::list_sources(mask));
+    }
+    if report.derived_masks.len() > LISTED_MASKS_MAX {
+        text += &format!("\n  and {} more", report.derived_masks.len() - LISTED_MASKS_MAX);
+    }
+    print_note(&format!(
+        "{text}\n`writ databases classify {database}` lists every mask with its source."
+    ));
 }
 
 fn print_notes(report: &RoleReport) {
@@ -218,7 +325,8 @@ fn print_check(
     if !entry.no_roles {
         print_roles(database, report);
     }
-    print_problems(target.settings, report);
+    print_derived_masks(database, report);
+    print_problems(target, report);
 
     let apply = format!("`writ databases harden {database} --apply`");
     if entry.no_roles {
@@ -229,7 +337,7 @@ fn print_check(
         print_note(&format!(
             "{apply} creates missing roles and resets their own grants. Change the rest by hand, including grants to PUBLIC."
         ));
-    } else {
+    } else if report.obstacles.is_empty() {
         return CommandOutcome::Done;
     }
     CommandOutcome::No
@@ -243,6 +351,7 @@ fn print_script(target: &RoleTarget<'_>, entry: &v1::Database, report: &RoleRepo
         }
         OutputFormat::Table => print!("{}", report.script),
     }
+    print_obstacles(target.database, report);
     print_notes(report);
     if entry.no_roles {
         print_note(&format!(

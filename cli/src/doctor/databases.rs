@@ -122,6 +122,16 @@ async fn check_roles(
         );
         report.fail(LIMITED_ROLES_CHECK, describe_problems(&name, &roles.problems), fix);
     }
+    if !roles.obstacles.is_empty() {
+        let objects: Vec<String> = roles.obstacles.iter().map(|it| it.object.clone()).collect();
+        let message =
+            format!("{name}: these fail under the roles: {}", abbreviate_list(&objects, "; "));
+        report.fail(
+            LIMITED_ROLES_CHECK,
+            message,
+            format!("`{harden} --check` prints the remedies."),
+        );
+    }
     let barriers = describe_barriers(&name, client::engine_of(database)?, &roles);
     report.add(Severity::Ok, BARRIERS_CHECK, barriers, "");
     Ok(())

@@ -10,8 +10,8 @@ use writ_model::limited_role::RoleSettings;
 pub use access::{ColumnAccess, MaskEvaluator};
 pub use planning::{PlannedRole, RolePlanner, TooManyRoles};
 pub use requests::{
-    AdministratorLogin, ROLES_APPLICATION_NAME, RoleAction, RoleProblem, RoleReport, RoleRequest,
-    RoleSetupError, RoleStatus,
+    AdministratorLogin, DerivedMask, ROLES_APPLICATION_NAME, RoleAction, RoleProblem, RoleReport,
+    RoleRequest, RoleSetupError, RoleStatus, SchemaObstacle,
 };
 
 /// The most limited roles that a database may have. Each adds to the privileges that the server stores and checks.

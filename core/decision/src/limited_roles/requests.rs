@@ -3,6 +3,8 @@
 //! Only an edge knows the catalog, the masks and the secret of the roles' passwords. The request goes directly to the edge,
 //! so an administrator's login never reaches the control plane.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use writ_model::config::PolicyFile;
 
@@ -13,7 +15,7 @@ pub const ROLES_APPLICATION_NAME: &str = "writ roles";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RoleAction {
-    /// Lists the roles that the edge would need and could not create. It reads no privileges.
+    /// Lists the roles that the edge would need and could not create, and the derived masks. It reads no privileges.
     Plan,
     /// Reports the roles and their problems.
     Check,
@@ -87,6 +89,32 @@ pub struct RoleProblem {
     pub description: String,
 }
 
+/// A trigger, view, row security policy or default that fails under the roles.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SchemaObstacle {
+    /// `trigger`, `view`, `row_security` or `expression`.
+    pub kind: String,
+    /// The object, as in `trigger log on public.orders`.
+    pub object: String,
+    /// Sentences that say why it fails.
+    pub causes: Vec<String>,
+    /// The statements that repair it.
+    pub sql: Vec<String>,
+    /// The commands that repair it, each after the words that say when to run it.
+    pub commands: Vec<(String, String)>,
+}
+
+/// A column that is masked because a trigger, a default, a generated column or a materialized view fills it from others.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DerivedMask {
+    /// The column, as `schema.table.column`.
+    pub column: String,
+    /// The tags of its sources.
+    pub tags: BTreeSet<String>,
+    /// The sensitive columns from which it is filled.
+    pub sources: BTreeSet<String>,
+}
+
 /// The state of a database's roles.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoleReport {
@@ -96,6 +124,10 @@ pub struct RoleReport {
     pub roles: Vec<RoleStatus>,
     /// Their problems.
     pub problems: Vec<RoleProblem>,
+    /// The objects that fail under them, whether they exist yet or not.
+    pub obstacles: Vec<SchemaObstacle>,
+    /// The masks that no classification of the column itself explains.
+    pub derived_masks: Vec<DerivedMask>,
     /// The problems of the main login.
     pub main_login_problems: Vec<RoleProblem>,
     /// Remarks that are not problems of the roles.

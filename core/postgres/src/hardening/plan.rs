@@ -1,6 +1,6 @@
 //! Compares a limited role's privileges with those that it should have, and writes the SQL that corrects them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use writ_decision::limited_roles::{ColumnAccess, LimitedRole, RoleProblem};
@@ -331,7 +331,24 @@ impl<'a> RolePlan<'a> {
         lines.join("\n")
     }
 
-    /// Returns everything that is wrong with the role, and the tables that its sessions cannot use.
+    /// Returns what the role can do once it is set up.
+    #[must_use]
+    pub fn planned_access(&self) -> RoleAccess {
+        let mut relations = BTreeMap::new();
+        for Comparison { relation, granted, mut wanted, .. } in self.compare_privileges() {
+            if relation.is_harmless_view && granted.privileges.contains("SELECT") {
+                wanted.privileges.insert("SELECT".to_owned());
+            }
+            if !self.privileges.extension_relations.contains(&relation.oid) {
+                relations.insert(relation.oid, wanted);
+            }
+        }
+
+        let name = self.role.name.clone();
+        RoleAccess { name, kind: self.role.kind, privileges: self.privileges.clone(), relations }
+    }
+
+    /// Returns everything that is wrong with the role.
     #[must_use]
     pub fn find_role_problems(&self) -> Vec<RoleProblem> {
         if !self.privileges.exists() {
@@ -361,10 +378,10 @@ impl<'a> RolePlan<'a> {
         let table = format!("{}.{}", relation.schema, relation.name);
         let mut problems = Vec::new();
 
-        // The role must see the same rows as the main login.
-        if self.privileges.other_rows.contains(&relation.oid) {
-            let (problem, remedy) = explain_row_visibility_mismatch(relation.kind);
-            problems.push(self.problem("row_security", &table, format!("{problem}; {remedy}")));
+        // An extension sets the privileges on its own objects. They matter only if they expose a sensitive column.
+        let is_of_extension = self.privileges.extension_relations.contains(&relation.oid);
+        if is_of_extension && !comparison.has_dangerous_privileges() {
+            return problems;
         }
 
         // The role can do too much.
@@ -388,31 +405,60 @@ impl<'a> RolePlan<'a> {
             problems.push(self.problem("not_granted", &table, description));
         }
 
-        // These triggers run with the writer's privileges, which do not cover masked columns.
-        if self.role.kind == LoginKind::Writer {
-            let remedy = "make it SECURITY DEFINER, and revoke EXECUTE from PUBLIC";
-            for function in &relation.triggers {
-                let problem =
-                    format!("writes may fail, because {function} queries a masked column");
-                problems.push(self.problem("trigger", &table, format!("{problem}; {remedy}")));
-            }
-        }
-
         problems
     }
 }
 
-/// Returns the reason that a role would get other rows from a relation of this kind, and the remedy.
-pub(super) fn explain_row_visibility_mismatch(kind: RelationKind) -> (&'static str, &'static str) {
-    match kind == RelationKind::View {
-        true => (
-            "the view uses current_user, so it would give the role other rows than the main login",
-            "use the main login's name or the setting writ.principal in the view",
-        ),
-        false => (
-            "row security would give the role other rows than the main login",
-            "give the role the main login's policies, or a policy USING (true) if the main login bypasses them",
-        ),
+/// What a limited role can do once it is set up, beside what the main login can do.
+#[derive(Debug, Clone)]
+pub struct RoleAccess {
+    pub(super) name: String,
+    pub(super) kind: LoginKind,
+    pub(super) privileges: RolePrivileges,
+    /// The role's privileges on each relation that belongs neither to the system nor to an extension.
+    relations: BTreeMap<u32, RelationAccess>,
+}
+
+impl RoleAccess {
+    /// Returns the privileges of the role and of the main login.
+    fn access_to(&self, oid: u32) -> Option<(&RelationAccess, &RelationAccess)> {
+        self.relations.get(&oid).zip(self.privileges.main_access.get(&oid))
+    }
+
+    pub(super) fn is_used_by_main(&self, oid: u32) -> bool {
+        self.access_to(oid).is_some_and(|(_, main)| *main != RelationAccess::default())
+    }
+
+    pub(super) fn may_main_write(&self, oid: u32) -> bool {
+        self.access_to(oid).is_some_and(|(_, main)| main.can_write())
+    }
+
+    /// Returns true if the relation would give the role other rows than the main login.
+    pub(super) fn is_closed(&self, oid: u32) -> bool {
+        self.relations.contains_key(&oid) && self.privileges.other_rows.contains(&oid)
+    }
+
+    pub(super) fn is_hidden_from_main(&self, oid: u32, columns: &BTreeSet<String>) -> bool {
+        self.access_to(oid).is_some_and(|(_, main)| !main.can_read(columns))
+    }
+
+    /// Returns true if the main login can read the column, and the role cannot.
+    pub(super) fn lacks_column(&self, oid: u32, column: &str) -> bool {
+        let access = self.access_to(oid);
+        access
+            .is_some_and(|(own, main)| main.can_read_column(column) && !own.can_read_column(column))
+    }
+
+    /// Returns true if the main login can read these columns, and the role cannot.
+    pub(super) fn lacks_read(&self, oid: u32, columns: &BTreeSet<String>) -> bool {
+        self.access_to(oid)
+            .is_some_and(|(own, main)| main.can_read(columns) && !own.can_read(columns))
+    }
+
+    /// Returns true if this is the writer role, and only the main login can change the relation's rows.
+    pub(super) fn lacks_write(&self, oid: u32) -> bool {
+        self.kind == LoginKind::Writer
+            && self.access_to(oid).is_some_and(|(own, main)| main.can_write() && !own.can_write())
     }
 }
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use writ_decision::limited_roles::LimitedRole;
-use writ_model::config::Database;
+use writ_model::config::{Database, LoginKind};
+use writ_model::limited_role::{ROLE_DIGEST_DIGITS, RoleSettings};
 
 use super::setup::dollar_quote_safe_literal;
 
@@ -15,8 +16,6 @@ const PRIVILEGES_SQL: &str = include_str!("privileges.sql");
 /// A regular expression for the stored form of the constant `true`.
 const TRUE_CONSTANT_PATTERN: &str =
     "'^.CONST :consttype 16 .* :constisnull false .* :constvalue 1 . 1 '::pg_catalog.text";
-/// A regular expression for the stored forms of `current_user` and its synonyms.
-const CURRENT_USER_PATTERN: &str = "'SQLVALUEFUNCTION :op (9|10|11|12) '::pg_catalog.text";
 
 /// Returns an SQL expression for `text`. Hexadecimal digits mean the same under every setting of a session.
 #[must_use]
@@ -40,7 +39,7 @@ pub(super) fn main_role_query(username: &str) -> String {
 }
 
 /// Returns a query for the roles with these names.
-fn roles_query(names: &[&str]) -> String {
+pub(super) fn roles_query(names: &[&str]) -> String {
     let names: Vec<String> = names.iter().copied().map(hex_encoded_sql_text).collect();
     format!(
         "SELECT * FROM pg_catalog.pg_roles WHERE rolname::pg_catalog.text OPERATOR(pg_catalog.=) ANY (ARRAY[{}]::pg_catalog.text[])",
@@ -54,13 +53,34 @@ pub(super) fn role_marker_sql(database: &Database) -> String {
     dollar_quote_safe_literal(&format!("Managed by Writ for {environment}/{name} on {dbname}"))
 }
 
+/// Returns the body of a function that gives the main login's name for a limited role, and the value of `keyword` for any other.
+pub(super) fn login_function_body(database: &Database, keyword: &str) -> String {
+    let defaults = RoleSettings::for_database(database.name.as_str(), database.engine);
+    let settings = database.limited_roles.as_deref().unwrap_or(&defaults);
+    let [restricted, writer] = LoginKind::LIMITED.map(|kind| settings.base_role_name(kind));
+
+    let pattern = format!("^({restricted}|{writer})(_[0-9a-f]{{{ROLE_DIGEST_DIGITS}}})?$");
+    let main = dollar_quote_safe_literal(&database.username);
+    format!(
+        "SELECT CASE WHEN {keyword} OPERATOR(pg_catalog.~) '{pattern}' THEN {main} ELSE {keyword} END"
+    )
+}
+
+/// Returns the common table expressions that find the policies and views whose rows depend on the current role.
+pub(super) fn role_dependence_sql(database: &Database) -> String {
+    let body_of = |keyword| hex_encoded_sql_text(&login_function_body(database, keyword));
+    include_str!("role_dependence.sql")
+        .replace("$current_user_body", &body_of("current_user"))
+        .replace("$session_user_body", &body_of("session_user"))
+}
+
 /// Returns a query whose only value is the [`RolePrivileges`] of a role, as JSON.
 #[must_use]
 pub fn privileges_query(database: &Database, role: &LimitedRole) -> String {
     PRIVILEGES_SQL
         .replace("$faults", FAULTS_SQL)
         .replace("$true", TRUE_CONSTANT_PATTERN)
-        .replace("$asks_role", CURRENT_USER_PATTERN)
+        .replace("$role_dependence", &role_dependence_sql(database))
         .replace("$role", &roles_query(&[&role.name]))
         .replace("$checked", &roles_query(&[&role.name, &role.base_name]))
         .replace("$main", &main_role_query(&database.username))
@@ -156,6 +176,16 @@ impl RelationAccess {
     pub(super) fn can_read_column(&self, column: &str) -> bool {
         self.privileges.contains("SELECT") || self.columns.contains(column)
     }
+
+    /// Returns true if a query on these columns is permitted. One that names none needs a privilege on some column.
+    pub(super) fn can_read(&self, columns: &BTreeSet<String>) -> bool {
+        self.privileges.contains("SELECT")
+            || (!self.columns.is_empty() && columns.is_subset(&self.columns))
+    }
+
+    pub(super) fn can_write(&self) -> bool {
+        ["INSERT", "UPDATE", "DELETE"].iter().any(|it| self.privileges.contains(*it))
+    }
 }
 
 /// The result of [`privileges_query`].
@@ -171,8 +201,10 @@ pub struct RolePrivileges {
     /// The schemas that the main login can use and the role cannot.
     pub(super) closed_schemas: BTreeSet<String>,
     /// The tables in which row security would give the role other rows than the main login, and the views
-    /// that use `current_user`.
+    /// that use `current_user` or their owner's row security.
     pub(super) other_rows: BTreeSet<u32>,
+    /// The relations that belong to an extension.
+    pub(super) extension_relations: BTreeSet<u32>,
     pub(super) main_access: BTreeMap<u32, RelationAccess>,
     pub(super) role_access: BTreeMap<u32, RelationAccess>,
 }

@@ -1,4 +1,6 @@
-WITH limited AS ($role), checked AS ($checked), main AS ($main), logins (oid, is_main) AS (
+WITH RECURSIVE limited AS ($role), checked AS ($checked), main AS ($main),
+$role_dependence,
+logins (oid, is_main) AS (
   SELECT oid, true FROM main UNION ALL SELECT oid, false FROM limited
 ), relations AS (
   SELECT c.oid, c.relowner, c.relrowsecurity, c.relforcerowsecurity,
@@ -32,13 +34,8 @@ WITH limited AS ($role), checked AS ($checked), main AS ($main), logins (oid, is
     -- Printing the expressions would wait for locks, so their stored form is examined.
     COALESCE(p.polqual::pg_catalog.text OPERATOR(pg_catalog.~) $true, false)
       AND COALESCE(p.polwithcheck::pg_catalog.text OPERATOR(pg_catalog.~) $true, true) AS is_true,
-    e.tree OPERATOR(pg_catalog.~) $asks_role OR EXISTS (
-      SELECT FROM pg_catalog.regexp_matches(e.tree, ':(?:op)?funcid ([0-9]+)', 'g') AS called
-      JOIN pg_catalog.pg_proc AS f ON f.oid OPERATOR(pg_catalog.=) called[1]::pg_catalog.oid
-      WHERE f.prosrc OPERATOR(pg_catalog.~*) 'current_user|session_user|current_role|has_role|_privilege'::pg_catalog.text
-    ) AS asks_role
-  FROM pg_catalog.pg_policy AS p,
-    LATERAL (SELECT pg_catalog.concat(p.polqual::pg_catalog.text, p.polwithcheck::pg_catalog.text)) AS e (tree)
+    p.oid OPERATOR(pg_catalog.=) ANY (SELECT i.oid FROM role_inquiries AS i WHERE i.is_policy) AS asks_role
+  FROM pg_catalog.pg_policy AS p
 ), other_rows AS (
   SELECT c.oid FROM relations AS c, main AS m
   WHERE c.relrowsecurity AND CASE
@@ -53,9 +50,20 @@ WITH limited AS ($role), checked AS ($checked), main AS ($main), logins (oid, is
       AND (((p.is_public OR p.names_role) OPERATOR(pg_catalog.<>) (p.is_public OR p.names_main))
         OR ((p.is_public OR p.names_role) AND p.asks_role))) END
   UNION ALL
-  SELECT c.oid FROM relations AS c JOIN pg_catalog.pg_rewrite AS w ON w.ev_class OPERATOR(pg_catalog.=) c.oid
-  -- Without CASE, the server would search the definitions of all system views before the join.
-  WHERE CASE WHEN c.is_view THEN w.ev_action::pg_catalog.text OPERATOR(pg_catalog.~) $asks_role END
+  SELECT c.oid FROM relations AS c JOIN role_inquiries AS i ON i.oid OPERATOR(pg_catalog.=) c.oid
+  WHERE c.is_view AND NOT i.is_policy
+  UNION ALL
+  -- A view has its owner's row security. The edge reads its definition, which has that of the role.
+  SELECT v.oid FROM main AS m, relations AS t
+  JOIN pg_catalog.pg_depend AS d ON d.refclassid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid AND d.refobjid OPERATOR(pg_catalog.=) t.oid
+  JOIN pg_catalog.pg_rewrite AS w ON d.classid OPERATOR(pg_catalog.=) 2618::pg_catalog.oid AND w.oid OPERATOR(pg_catalog.=) d.objid
+  JOIN pg_catalog.pg_class AS v ON v.oid OPERATOR(pg_catalog.=) w.ev_class AND v.relkind OPERATOR(pg_catalog.=) 'v'::pg_catalog."char"
+  JOIN pg_catalog.pg_roles AS o ON o.oid OPERATOR(pg_catalog.=) v.relowner
+  WHERE t.relrowsecurity
+    AND (o.rolsuper OR o.rolbypassrls OR (pg_catalog.pg_has_role(o.oid, t.relowner, 'USAGE') AND NOT t.relforcerowsecurity))
+      OPERATOR(pg_catalog.<>) (m.rolsuper OR m.rolbypassrls OR (pg_catalog.pg_has_role(m.oid, t.relowner, 'USAGE') AND NOT t.relforcerowsecurity))
+    AND NOT EXISTS (SELECT FROM pg_catalog.pg_options_to_table(v.reloptions) AS x
+      WHERE CASE WHEN x.option_name OPERATOR(pg_catalog.=) 'security_invoker'::pg_catalog.text THEN x.option_value::pg_catalog.bool END)
 ), paths AS (
   -- A role that has no row here uses the server's default.
   SELECT DISTINCT ON (r.is_main) r.is_main, pg_catalog.translate(pg_catalog.substr(setting, 13), '" ', '') AS path
@@ -100,6 +108,11 @@ $faults
   -- A trigger function cannot be called, but a role can attach it to a temporary table.
   WHERE f.prosecdef AND f.prorettype OPERATOR(pg_catalog.<>) 3838::pg_catalog.oid
     AND pg_catalog.has_function_privilege(r.oid, f.oid, 'EXECUTE')
+    -- An extension's function counts only if its privileges were changed after the installation.
+    AND NOT EXISTS (SELECT FROM extension_members AS x
+      LEFT JOIN pg_catalog.pg_init_privs AS i ON i.classoid OPERATOR(pg_catalog.=) x.classid AND i.objoid OPERATOR(pg_catalog.=) x.objid
+      WHERE x.classid OPERATOR(pg_catalog.=) 1255::pg_catalog.oid AND x.objid OPERATOR(pg_catalog.=) f.oid
+        AND COALESCE(f.proacl::pg_catalog.text, '') OPERATOR(pg_catalog.=) COALESCE(i.initprivs::pg_catalog.text, ''))
 )
 SELECT pg_catalog.json_build_object(
   'oid', (SELECT oid::pg_catalog.int8 FROM limited),
@@ -114,6 +127,8 @@ SELECT pg_catalog.json_build_object(
       AND NOT EXISTS (SELECT FROM limited AS r WHERE pg_catalog.has_schema_privilege(r.oid, n.oid, 'USAGE'))
       AND n.nspname OPERATOR(pg_catalog.<>) 'information_schema'::pg_catalog.name),
   'other_rows', ARRAY(SELECT oid::pg_catalog.int8 FROM other_rows),
+  'extension_relations', ARRAY(
+    SELECT x.objid::pg_catalog.int8 FROM extension_members AS x WHERE x.classid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid),
   'main_access', (SELECT COALESCE(pg_catalog.json_object_agg(relation, access), '{}') FROM held WHERE is_main),
   'role_access', (SELECT COALESCE(pg_catalog.json_object_agg(relation, access), '{}') FROM held WHERE NOT is_main)
 )::pg_catalog.text AS privileges

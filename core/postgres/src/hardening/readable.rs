@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use writ_decision::sensitivity::{UNCLASSIFIED, has_own_rows};
-use writ_model::implicit_code::HookEvent;
 use writ_model::{Catalog, ColumnMasks, Relation, RelationKind, RelationUse};
 
 use super::quote_identifier;
@@ -30,8 +29,6 @@ pub(super) struct ReadableRelation {
     pub(super) is_safe_view: bool,
     /// True if a column is unreadable for another reason than that it is not classified yet.
     pub(super) is_sensitive: bool,
-    /// The trigger functions that seem to query a masked column.
-    pub(super) triggers: BTreeSet<String>,
     /// The indexes that order rows by a masked column, each with that column.
     ordering_indexes: BTreeSet<(String, String)>,
 }
@@ -67,7 +64,7 @@ impl ReadableColumns {
 /// Divides the columns of a relation into those that a limited role may read, and those that it may
 /// not. Sessions with `masks` use such a role, so that PostgreSQL itself protects the columns.
 ///
-/// The result also lists the indexes and the triggers that involve a masked column.
+/// The result also lists the indexes that involve a masked column.
 fn compute_readable_columns(
     catalog: &Catalog,
     masks: &ColumnMasks,
@@ -115,7 +112,6 @@ fn compute_readable_columns(
         is_safe_view,
         has_no_columns: relation.columns.is_empty(),
         is_sensitive,
-        triggers: triggers_that_read_masked(catalog, masks, relation),
     }
 }
 
@@ -127,65 +123,4 @@ fn view_reads_masked_column(catalog: &Catalog, masks: &ColumnMasks, view: &Relat
         masked.is_some_and(|masked| read.columns.iter().any(|c| masked.contains_key(c)))
     };
     !analysis.facts().opaque.is_empty() || analysis.facts().reads.iter().any(is_masked)
-}
-
-/// Returns the trigger functions of a table that run with their caller's privileges, and that name a
-/// table after FROM, JOIN or UPDATE and also one of its masked columns. The result is only used for advice.
-fn triggers_that_read_masked(
-    catalog: &Catalog,
-    masks: &ColumnMasks,
-    table: &Relation,
-) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-
-    for hook in catalog.relation_hooks(table.oid).filter(|hook| hook.event == HookEvent::Trigger) {
-        let Some(function) = catalog.function_by_oid(hook.function) else { continue };
-        if function.security_definer {
-            continue;
-        }
-
-        let body = catalog.function_body(function.oid).and_then(|code| code.body.as_deref());
-        if body.is_some_and(|body| body_names_masked_column(catalog, masks, body)) {
-            names.insert(format!("{}.{}", function.schema, function.name));
-        }
-    }
-
-    names
-}
-
-/// Returns true if a function's body names a table after FROM, JOIN or UPDATE, and also one of its
-/// masked columns. This is a search for words, so the result is only a hint.
-fn body_names_masked_column(catalog: &Catalog, masks: &ColumnMasks, body: &str) -> bool {
-    // A qualified name such as `public.orders` counts as one word.
-    let text = body.to_lowercase().replace('"', "");
-    let is_word_char = |c: char| c.is_alphanumeric() || c == '_' || c == '.';
-    let words: Vec<&str> =
-        text.split(|c: char| !is_word_char(c)).filter(|word| !word.is_empty()).collect();
-
-    // Any word may name a column. A field of NEW or OLD does not count, because it is not queried.
-    let mut possible_columns: BTreeSet<&str> = BTreeSet::new();
-    for word in &words {
-        let is_row_field = word.starts_with("new.") || word.starts_with("old.");
-        if !is_row_field {
-            possible_columns.insert(without_qualifier(word));
-        }
-    }
-
-    // The table's schema is ignored, so every table of that name is checked.
-    for pair in words.windows(2) {
-        let ["from" | "join" | "update", table_name] = pair else { continue };
-        for table in catalog.relations_named(without_qualifier(table_name)) {
-            if let Some(table_masks) = masks.masks_of_relation(&table.schema, &table.name)
-                && table_masks.keys().any(|column| possible_columns.contains(column.as_str()))
-            {
-                return true;
-            }
-        }
-    }
-    false
-}
-
-/// Returns the last part of a dotted name.
-fn without_qualifier(name: &str) -> &str {
-    name.rsplit('.').next().unwrap_or_default()
 }

@@ -8,7 +8,6 @@ use writ_decision::logins::has_owner_only_kind;
 use writ_model::config::Database;
 use writ_model::{Catalog, Denial, OpaqueReason, RelationKind, StatementFacts, StatementKind};
 
-use super::plan::explain_row_visibility_mismatch;
 use super::privileges::RolePrivileges;
 
 /// The system relations with which a query can find the sessions to stop.
@@ -134,13 +133,27 @@ impl LimitedRoles {
             return Some(Denial {
                 reason: format!("{table} cannot be used under the role {name}: {problem}"),
                 next_step: format!(
-                    "ask the table's owner to {remedy}; `writ databases harden {} --check` lists such problems",
+                    "ask the table's owner to {remedy}; `writ databases harden {} --check` shows how",
                     database.name
                 ),
             });
         }
 
         None
+    }
+}
+
+/// Returns the reason that a role would get other rows from a relation of this kind, and the remedy.
+fn explain_row_visibility_mismatch(kind: RelationKind) -> (&'static str, &'static str) {
+    match kind == RelationKind::View {
+        true => (
+            "the view uses current_user or its owner's row security, so it would give the role other rows than the main login",
+            "make the view independent of the role",
+        ),
+        false => (
+            "row security would give the role other rows than the main login",
+            "give the role the main login's rows",
+        ),
     }
 }
 

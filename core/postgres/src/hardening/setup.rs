@@ -25,7 +25,7 @@ pub struct ServerRoles {
     main_role: String,
     database: String,
     /// The main login's default `search_path`, with its own schema for `$user`.
-    search_path: String,
+    pub search_path: String,
     /// True if the server is a standby, on which nobody can change roles.
     pub is_standby: bool,
     /// True if the session's login may create roles.

@@ -16,6 +16,8 @@ pub struct NameContext {
     pub search_path: Vec<String>,
     /// The current role.
     pub role: String,
+    /// Under a limited role, the main login. The role gets the same rows as that login, or no access to the table.
+    pub main_role: Option<String>,
     /// The relations of the session's temporary schema.
     pub temp_relations: Vec<String>,
     /// The temporary relations that run code: views, and tables with triggers, rules or code
@@ -46,6 +48,7 @@ impl Default for NameContext {
         Self {
             search_path: vec!["public".to_owned()],
             role: String::new(),
+            main_role: None,
             temp_relations: Vec::new(),
             temp_with_code: Vec::new(),
             standard_conforming_strings: true,

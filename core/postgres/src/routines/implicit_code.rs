@@ -555,7 +555,8 @@ impl NameResolver<'_> {
     fn row_security_applies(&self, relation: &Relation) -> bool {
         let forced =
             self.catalog.relation_hooks(relation.oid).any(|h| h.event == HookEvent::Forced);
-        relation.row_security && (forced || relation.owner != self.names.role)
+        let role = self.names.main_role.as_ref().unwrap_or(&self.names.role);
+        relation.row_security && (forced || relation.owner != *role)
     }
 
     /// Returns the row types of `relations`, their user-defined column types, and the components of

@@ -71,6 +71,10 @@ pub(crate) struct PlpgsqlBody {
     pub(crate) fragments: Vec<SqlFragment>,
     /// The names of variables and arguments. Each may have fields.
     pub(crate) variables: BTreeSet<String>,
+    /// The expressions whose values EXECUTE runs.
+    pub(crate) dynamic_queries: Vec<String>,
+    /// True if the body could have effects that its fragments do not show.
+    pub(crate) has_hidden_effects: bool,
 }
 
 /// Extracts the SQL fragments and variable names from the PL/pgSQL body `text`. Returns `None` if
@@ -78,6 +82,21 @@ pub(crate) struct PlpgsqlBody {
 ///
 /// `arguments` holds the function's argument names, or is `None` for a trigger function.
 pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlBody> {
+    // The parser does not report aliases, so reads of a trigger's rows under another name would be
+    // missed.
+    let is_trigger = arguments.is_none();
+    let body = parse_any_statements(text, arguments)?;
+    if body.has_hidden_effects || (is_trigger && declares_alias(text)) {
+        return None;
+    }
+    Some(body)
+}
+
+/// Like [`parse`], but also returns a body whose fragments do not show all of its effects. No decision may rely on it.
+pub(crate) fn parse_any_statements(
+    text: &str,
+    arguments: Option<&[String]>,
+) -> Option<PlpgsqlBody> {
     // The parser recurses for each nested expression and block, so both are limited.
     limits::check_and_estimate_depth(text).ok()?;
     let block_count = split_words(text).filter(|word| opens_block(word)).count();
@@ -85,12 +104,6 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
         return None;
     }
 
-    // The parser does not report aliases, so reads of a trigger's rows under another name would be
-    // missed.
-    let is_trigger = arguments.is_none();
-    if is_trigger && declares_alias(text) {
-        return None;
-    }
     // The parser's output omits some initial values of variables, so they are read from the text.
     let initializers = variable_initializers(text)?;
 
@@ -104,10 +117,9 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
         let Ok(parsed) = pg_query::parse_plpgsql(&create) else { continue };
         let Some(mut body) = body_from_json(&parsed) else { continue };
         // A cursor that was opened elsewhere runs a query that is not among the fragments.
-        if refcursors::uses_only_own_cursors(&parsed) {
-            body.fragments.extend(initializers);
-            return Some(body);
-        }
+        body.has_hidden_effects |= !refcursors::uses_only_own_cursors(&parsed);
+        body.fragments.extend(initializers);
+        return Some(body);
     }
     None
 }
@@ -208,8 +220,8 @@ fn is_assignment(word: &ScannedWord<'_>) -> bool {
     matches!(word.token, Token::ColonEquals | Token::Ascii61 | Token::Default)
 }
 
-/// Collects the SQL fragments and variables from the parser's output. Returns `None` if the body
-/// has a statement whose effects are not visible in its SQL.
+/// Collects the SQL fragments and variables from the parser's output. Returns `None` if it has an
+/// unknown form.
 fn body_from_json(parsed: &Json) -> Option<PlpgsqlBody> {
     let mut body = PlpgsqlBody::default();
     let mut pending = vec![parsed];
@@ -227,12 +239,20 @@ fn body_from_json(parsed: &Json) -> Option<PlpgsqlBody> {
         for (name, child) in fields {
             let is_statement = name.starts_with("PLpgSQL_stmt_");
             if is_statement && !ANALYZABLE_STATEMENTS.contains(&name.as_str()) {
-                return None;
+                body.has_hidden_effects = true;
             }
 
             match name.as_str() {
+                "PLpgSQL_stmt_dynexecute" | "PLpgSQL_stmt_dynfors" => {
+                    body.dynamic_queries.push(expression_text(child.get("query")?)?);
+                    pending.push(child);
+                }
                 // This is dynamic SQL inside a supported statement, as in OPEN … FOR EXECUTE.
-                "dynquery" => return None,
+                "dynquery" => {
+                    body.has_hidden_effects = true;
+                    body.dynamic_queries.push(expression_text(child)?);
+                    pending.push(child);
+                }
                 "PLpgSQL_expr" => body.fragments.extend(sql_fragments(child)?),
                 "PLpgSQL_var" | "PLpgSQL_rec" => {
                     if let Some(variable) = child.get("refname").and_then(Json::as_str) {
@@ -246,6 +266,10 @@ fn body_from_json(parsed: &Json) -> Option<PlpgsqlBody> {
     }
 
     Some(body)
+}
+
+fn expression_text(node: &Json) -> Option<String> {
+    Some(node.get("PLpgSQL_expr")?.get("query")?.as_str()?.to_owned())
 }
 
 /// Returns the SQL fragments of an expression. Its parse mode identifies it as a statement, a value

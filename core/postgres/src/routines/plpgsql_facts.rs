@@ -111,7 +111,10 @@ impl CodeTracker {
     }
 
     /// Returns the scope of a body's variables. `records` replace the variables of the same names.
-    fn variable_scope(body: &plpgsql::PlpgsqlBody, records: &[RangeEntry]) -> QueryLevel {
+    pub(crate) fn variable_scope(
+        body: &plpgsql::PlpgsqlBody,
+        records: &[RangeEntry],
+    ) -> QueryLevel {
         // Any variable may have fields, so each gets an entry.
         let mut entries = Vec::new();
         for name in &body.variables {

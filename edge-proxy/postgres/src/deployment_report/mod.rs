@@ -6,7 +6,7 @@ use writ_enforcement::deployment::{
     CopySourceSearch, DatabaseSnapshot, SAMPLE_ROWS, VALUE_CHARS_MIN, printable_text,
 };
 use writ_model::ColumnRef;
-use writ_postgres::hardening::map_role_plans;
+use writ_postgres::hardening::{SchemaInspector, SchemaObjects, map_role_plans};
 
 use crate::policy_gate::state::DatabaseState;
 
@@ -78,17 +78,38 @@ fn column_value_hashes_query(columns: &[ColumnRef], rows_max: usize, condition: 
 #[must_use]
 pub fn role_hardening_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
     state.database.limited_roles.as_ref()?;
+    let mut base_roles = Vec::new();
     let problems = map_role_plans(
         &state.catalog,
         state.sensitive_columns(),
         &state.declared_views,
         state.roles.iter(),
-        |plan| plan.find_role_problems(),
+        |plan| {
+            if plan.role.is_base() {
+                base_roles.push(plan.planned_access());
+            }
+            plan.find_role_problems()
+        },
     );
+    let inspector = SchemaInspector {
+        database: &state.database,
+        catalog: &state.catalog,
+        sensitive: state.sensitive_columns(),
+        objects: &SchemaObjects::from_catalog(&state.catalog),
+        roles: &base_roles,
+        search_path: "public",
+    };
 
     let mut findings = BTreeSet::new();
     for problem in problems.into_iter().flatten() {
         let line = format!("{}, {}: {}", problem.role, problem.object, problem.description);
+        findings.insert(printable_text(&Some(line)));
+    }
+    for obstacle in inspector.inspect()?.obstacles {
+        let line = format!(
+            "{} fails under the roles; see `writ databases harden --check`",
+            obstacle.object
+        );
         findings.insert(printable_text(&Some(line)));
     }
     Some(findings)

@@ -438,7 +438,10 @@ impl Gate for PolicyGate {
 
     fn set_names(&mut self, mut names: SessionNames) {
         self.evaluator.keep_writer_role_name(&mut names);
+        let main_role =
+            self.evaluator.role.as_ref().map(|_| self.state().database.username.clone());
         self.evaluator.sql_names = NameContext {
+            main_role,
             search_path: names.search_path.clone(),
             role: names.role.clone(),
             temp_relations: names.temp_relations.clone(),

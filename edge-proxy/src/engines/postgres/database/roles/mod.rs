@@ -5,6 +5,7 @@
 
 pub(super) mod grants;
 mod requests;
+mod schema_report;
 mod setup;
 
 use std::collections::{BTreeMap, BTreeSet};

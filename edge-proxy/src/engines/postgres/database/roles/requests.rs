@@ -7,7 +7,7 @@ use writ_decision::limited_roles::{
     LimitedRole, PlannedRole, RoleAction, RoleProblem, RoleReport, RoleRequest, RoleSetupError,
 };
 use writ_edge_postgres::policy_gate::DatabaseStateSource;
-use writ_edge_postgres::policy_gate::hardening::{RolePrivileges, map_role_plans};
+use writ_edge_postgres::policy_gate::hardening::{RoleAccess, RolePrivileges, map_role_plans};
 use writ_edge_postgres::policy_gate::state::DatabaseState;
 use writ_model::config::{LoginKind, PolicyFile};
 
@@ -33,6 +33,8 @@ struct Inspection {
     /// The statements that correct the privileges.
     grants_sql: String,
     notes: Vec<String>,
+    /// What the base roles can do once they are set up.
+    base_roles: Vec<RoleAccess>,
 }
 
 #[async_trait::async_trait]
@@ -43,7 +45,9 @@ impl RoleManager for PostgresDatabase {
     ) -> Result<RoleReport, RoleSetupError> {
         // If the main login does not own the tables, a column that is classified later stays closed until the next set-up.
         let grants_once = matches!(request.action, RoleAction::Script | RoleAction::Apply);
-        let is_classified = !grants_once || self.wait_until_classified().await;
+        // A check before the roles take effect must see the masks that they will have.
+        let is_preview = request.action == RoleAction::Check && !self.has_limited_roles();
+        let is_classified = !(grants_once || is_preview) || self.wait_until_classified().await;
 
         if !refresh_database(self).await {
             return Err(RoleSetupError::failed("the database's catalog could not be read"));
@@ -56,6 +60,7 @@ impl RoleManager for PostgresDatabase {
             RoleReport { may_create_roles: setup.server.may_create_roles, ..RoleReport::default() };
 
         // Planning can take long, so it does not hold the lock that sessions wait for.
+        let mut base_roles = Vec::new();
         match request.action {
             RoleAction::Plan => {}
             RoleAction::Check => {
@@ -63,10 +68,13 @@ impl RoleManager for PostgresDatabase {
                 let inspection = self.check_roles(&setup, &roles).await?;
                 report.problems = inspection.problems;
                 report.notes = inspection.notes;
+                base_roles = inspection.base_roles;
             }
             RoleAction::Script => {
                 let creation = setup.creation_script(&roles, request.takes_over).await?;
-                let grants = self.inspect_privileges(&roles).await?.grants_sql;
+                let inspection = self.inspect_privileges(&roles).await?;
+                let grants = inspection.grants_sql;
+                base_roles = inspection.base_roles;
                 report.script = format!(
                     "{SCRIPT_HEAD}\nBEGIN;\n{SCRIPT_SEARCH_PATH}\n\n{creation}\n\n{grants}\n\nCOMMIT;\n"
                 );
@@ -80,12 +88,14 @@ impl RoleManager for PostgresDatabase {
                 let inspection = self.check_roles(&setup, &roles).await?;
                 report.problems = inspection.problems;
                 report.notes = inspection.notes;
+                base_roles = inspection.base_roles;
                 report
                     .notes
                     .extend(dropped.iter().map(|name| format!("dropped the unused role {name}")));
             }
         }
 
+        self.add_schema_findings(&setup, base_roles, &mut report).await?;
         if !is_classified {
             report.notes.push(STILL_CLASSIFYING_NOTE.to_owned());
         }
@@ -98,7 +108,7 @@ impl RoleManager for PostgresDatabase {
 }
 
 impl PostgresDatabase {
-    fn current_state(&self) -> Result<Arc<DatabaseState>, RoleSetupError> {
+    pub(super) fn current_state(&self) -> Result<Arc<DatabaseState>, RoleSetupError> {
         self.state()
             .ok_or_else(|| RoleSetupError::failed("the database's entry has changed; try again"))
     }
@@ -270,6 +280,9 @@ fn inspect_roles(state: &DatabaseState, roles: &[(LimitedRole, RolePrivileges)])
                 if !is_repeated {
                     inspection.problems.push(problem);
                 }
+            }
+            if plan.role.is_base() {
+                inspection.base_roles.push(plan.planned_access());
             }
             grants.push(plan.grants_sql());
             indexes.extend(plan.readable.ordering_indexes());

@@ -1,0 +1,67 @@
+-- The session's search path must be pg_catalog, so that the printed names have their schemas.
+WITH RECURSIVE main AS ($main), base_roles AS ($base_roles),
+$role_dependence,
+policies AS (
+  SELECT p.*, c.relnamespace, 0 = ANY (p.polroles) OR EXISTS (
+      SELECT FROM main AS m, unnest(p.polroles) AS g WHERE CASE WHEN g <> 0 THEN pg_has_role(m.oid, g, 'USAGE') END) AS applies_to_main,
+    NOT (m.rolsuper OR m.rolbypassrls OR (pg_has_role(m.oid, c.relowner, 'USAGE') AND NOT c.relforcerowsecurity)) AS is_enforced
+  FROM pg_policy AS p JOIN pg_class AS c ON c.oid = p.polrelid, main AS m
+  WHERE c.relrowsecurity
+), inquiring_definitions (is_policy, oid, origin, schema, sql) AS (
+  SELECT i.is_policy, i.oid, i.origin, f.pronamespace, rtrim(pg_get_functiondef(f.oid), E'\n')
+  FROM role_inquiries AS i JOIN pg_proc AS f ON f.oid = i.origin
+  UNION ALL
+  SELECT true, p.oid, NULL, p.relnamespace, format('ALTER POLICY %I ON %s', p.polname, p.polrelid::regclass)
+    || concat(' USING (' || pg_get_expr(p.polqual, p.polrelid) || ')', ' WITH CHECK (' || pg_get_expr(p.polwithcheck, p.polrelid) || ')')
+  FROM role_inquiries AS i JOIN policies AS p ON p.oid = i.oid
+  WHERE i.is_policy AND i.origin IS NULL
+  UNION ALL
+  SELECT false, c.oid, NULL, c.relnamespace, format('CREATE OR REPLACE VIEW %s%s AS%s', c.oid::regclass,
+    ' WITH (' || array_to_string(c.reloptions, ', ') || ')', rtrim(pg_get_viewdef(c.oid), ';'))
+  FROM role_inquiries AS i JOIN pg_class AS c ON c.oid = i.oid
+  WHERE NOT i.is_policy AND i.origin IS NULL AND c.relkind = 'v'
+), rewrites AS (
+  -- Each of those definitions, with functions in place of the role's name.
+  SELECT d.is_policy, d.oid, json_agg(json_build_object(
+    'function', d.origin::regprocedure::text, 'schema', d.schema::regnamespace::text, 'sql', with_user) ORDER BY d.origin) AS list
+  FROM inquiring_definitions AS d, replace(d.schema::regnamespace::text, '\', '\\') AS prefix,
+    regexp_replace(d.sql, '(?<![\w."''])current_(user|role)\M', prefix || '.writ_current_user()', 'gi') AS with_current,
+    regexp_replace(with_current, '(?<![\w."''])session_user\M', prefix || '.writ_session_user()', 'gi') AS with_session,
+    regexp_replace(with_session, '\m(pg_has_role|has_[a-z_]+_privilege)\s*\((?=[^,]*,[^,()]*\))',
+      '\1(' || prefix || '.writ_current_user(), ', 'gi') AS with_user
+  GROUP BY d.is_policy, d.oid
+)
+SELECT json_build_object(
+  'names', (
+    SELECT COALESCE(json_object_agg(c.oid, c.oid::regclass::text), '{}')
+    FROM pg_class AS c WHERE c.oid >= 16384 AND c.relkind IN ('r', 'p', 'v', 'm', 'f')),
+  'functions', (
+    SELECT COALESCE(json_object_agg(f.oid, json_build_object(
+      'signature', f.oid::regprocedure::text,
+      'is_of_superuser', f.proowner <> m.oid AND (SELECT rolsuper FROM pg_roles WHERE oid = f.proowner),
+      'is_denied', has_function_privilege(m.oid, f.oid, 'EXECUTE') AND NOT has_function_privilege('public', f.oid, 'EXECUTE')
+        AND (SELECT count(*) < 2 FROM base_roles AS r WHERE has_function_privilege(r.oid, f.oid, 'EXECUTE')))), '{}')
+    FROM pg_proc AS f, main AS m WHERE f.oid >= 16384),
+  'triggers', ARRAY(
+    SELECT json_build_object('name', t.tgname, 'table', t.tgrelid::int8, 'function', t.tgfoid::int8)
+    FROM pg_trigger AS t WHERE NOT t.tgisinternal AND t.tgenabled IN ('O', 'A') AND t.tgparentid = 0
+    ORDER BY t.tgfoid, t.tgrelid::regclass::text, t.tgname),
+  'policies', ARRAY(
+    SELECT json_build_object(
+      'name', quote_ident(p.polname), 'table', p.polrelid::int8, 'is_permissive', p.polpermissive,
+      'is_enforced', p.is_enforced, 'applies_to_main', p.applies_to_main, 'is_public', 0 = ANY (p.polroles),
+      'roles', ARRAY(
+        SELECT quote_ident(r.rolname) FROM pg_roles AS r
+        WHERE r.oid = ANY (p.polroles) OR (0 = ANY (p.polroles) AND NOT starts_with(r.rolname, 'pg_')
+          AND shobj_description(r.oid, 'pg_authid') IS DISTINCT FROM $marker AND (NOT r.rolsuper OR r.oid IN (SELECT oid FROM main))
+          AND (has_any_column_privilege(r.oid, p.polrelid, 'SELECT, INSERT, UPDATE') OR has_table_privilege(r.oid, p.polrelid, 'DELETE')))
+        ORDER BY 1),
+      'calls', ARRAY(SELECT d.refobjid::int8 FROM pg_depend AS d
+        WHERE d.classid = 'pg_policy'::regclass AND d.objid = p.oid AND d.refclassid = 'pg_proc'::regclass),
+      'reads', ARRAY(SELECT json_build_array(a.attrelid::int8, a.attname)
+        FROM pg_depend AS d JOIN pg_attribute AS a ON a.attrelid = d.refobjid AND a.attnum = d.refobjsubid
+        WHERE d.classid = 'pg_policy'::regclass AND d.objid = p.oid AND d.refclassid = 'pg_class'::regclass),
+      'rewrites', COALESCE((SELECT list FROM rewrites AS w WHERE w.is_policy AND w.oid = p.oid), '[]'))
+    FROM policies AS p ORDER BY p.polrelid::regclass::text, p.polname),
+  'view_rewrites', (SELECT COALESCE(json_object_agg(oid, list), '{}') FROM rewrites WHERE NOT is_policy)
+)::text
