@@ -72,7 +72,9 @@ fn check_caller_groups(
     let actor = actor.with_groups_at(databases.now());
 
     let only_reads = match request.action {
-        RoleAction::Plan | RoleAction::Check => request.administrator.is_none(),
+        RoleAction::Plan | RoleAction::ListDerivedMasks | RoleAction::Check => {
+            request.administrator.is_none()
+        }
         RoleAction::Script | RoleAction::Apply => false,
     };
     if request.proposed_policy.is_some() && request.action != RoleAction::Plan {

@@ -37,7 +37,7 @@ pub(super) async fn add_to_rows(settings: &ClientSettings, database: &str, rows:
 }
 
 async fn fetch(settings: &ClientSettings, database: &str) -> Result<Vec<DerivedMask>> {
-    let request = RoleRequest::new(RoleAction::Plan);
+    let request = RoleRequest::new(RoleAction::ListDerivedMasks);
     let answer =
         tokio::time::timeout(EDGE_WAIT_MAX, ask_edge(settings, database, None, &request)).await;
     let answer = answer.map_err(|_| Failure::other("the edge did not answer in time"))?;

@@ -17,6 +17,8 @@ pub const ROLES_APPLICATION_NAME: &str = "writ roles";
 pub enum RoleAction {
     /// Lists the roles that the edge would need and could not create, and the derived masks. It reads no privileges.
     Plan,
+    /// Lists only the masks that columns get from other columns. It does not contact the server.
+    ListDerivedMasks,
     /// Reports the roles and their problems.
     Check,
     /// Also returns the SQL that sets up the roles, with the verifiers of their passwords.

@@ -27,6 +27,11 @@ impl RoleManager for MysqlDatabase {
         &self,
         request: RoleRequest,
     ) -> Result<RoleReport, RoleSetupError> {
+        // On MySQL, only generated columns derive masks, and their definitions show that.
+        if request.action == RoleAction::ListDerivedMasks {
+            return Ok(RoleReport::default());
+        }
+
         let grants_once = matches!(request.action, RoleAction::Script | RoleAction::Apply);
         let is_classified = !grants_once || self.wait_until_classified().await;
         if !refresh_database(self).await {
@@ -41,7 +46,7 @@ impl RoleManager for MysqlDatabase {
         // Planning can take long, so it does not hold the lock that sessions wait for.
         let _updating = self.accounts.lock.lock().await;
         match request.action {
-            RoleAction::Plan => {}
+            RoleAction::Plan | RoleAction::ListDerivedMasks => {}
             RoleAction::Check => self.check_accounts(&server, &needed, &mut report).await?,
             RoleAction::Script => {
                 report.script = self.setup_script(&server, &needed, request.takes_over).await?;

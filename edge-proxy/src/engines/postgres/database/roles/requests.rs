@@ -43,6 +43,11 @@ impl RoleManager for PostgresDatabase {
         &self,
         request: RoleRequest,
     ) -> Result<RoleReport, RoleSetupError> {
+        if request.action == RoleAction::ListDerivedMasks {
+            let derived_masks = self.list_derived_masks().await?;
+            return Ok(RoleReport { derived_masks, ..RoleReport::default() });
+        }
+
         // If the main login does not own the tables, a column that is classified later stays closed until the next set-up.
         let grants_once = matches!(request.action, RoleAction::Script | RoleAction::Apply);
         // A check before the roles take effect must see the masks that they will have.
@@ -62,7 +67,7 @@ impl RoleManager for PostgresDatabase {
         // Planning can take long, so it does not hold the lock that sessions wait for.
         let mut base_roles = Vec::new();
         match request.action {
-            RoleAction::Plan => {}
+            RoleAction::Plan | RoleAction::ListDerivedMasks => {}
             RoleAction::Check => {
                 let _setting_up = self.roles.setup_lock.lock().await;
                 let inspection = self.check_roles(&setup, &roles).await?;

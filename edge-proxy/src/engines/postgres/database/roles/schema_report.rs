@@ -1,6 +1,6 @@
 //! Adds the objects that fail under the roles, and the sources of masks, to the report on a database's roles.
 
-use writ_decision::limited_roles::{RoleProblem, RoleReport, RoleSetupError};
+use writ_decision::limited_roles::{DerivedMask, RoleProblem, RoleReport, RoleSetupError};
 use writ_edge_postgres::policy_gate::hardening::{
     RoleAccess, SchemaFindings, SchemaInspector, SchemaObjects, derived_masks,
 };
@@ -14,6 +14,13 @@ use crate::engines::postgres::database::{
 };
 
 impl PostgresDatabase {
+    /// Returns the masks that columns get from other columns.
+    pub(super) async fn list_derived_masks(&self) -> Result<Vec<DerivedMask>, RoleSetupError> {
+        let state = self.current_state()?;
+        let list = move || derived_masks(&state.catalog, state.sensitive_columns());
+        tokio::task::spawn_blocking(list).await.map_err(RoleSetupError::failed)
+    }
+
     /// Adds the derived masks to `report`, and the objects that fail under `base_roles` if there are any.
     pub(super) async fn add_schema_findings(
         &self,
@@ -39,26 +46,23 @@ impl PostgresDatabase {
         }
 
         let inspect = move || {
-            let catalog = &state.catalog;
-            let sensitive = state.sensitive_columns();
-            let findings = match &objects {
-                Some(objects) => {
-                    let database = &state.database;
-                    let roles = &base_roles;
-                    let search_path = &search_path;
-                    SchemaInspector { database, catalog, sensitive, objects, roles, search_path }
-                        .inspect()
-                }
-                None => Some(SchemaFindings::default()),
+            let Some(objects) = &objects else { return Some(SchemaFindings::default()) };
+            let inspector = SchemaInspector {
+                database: &state.database,
+                catalog: &state.catalog,
+                sensitive: state.sensitive_columns(),
+                objects,
+                roles: &base_roles,
+                search_path: &search_path,
             };
-            (findings, derived_masks(catalog, sensitive))
+            inspector.inspect()
         };
-        let (findings, masks) =
+        let findings =
             tokio::task::spawn_blocking(inspect).await.map_err(RoleSetupError::failed)?;
         let findings =
             findings.ok_or_else(|| RoleSetupError::failed("the schema could not be analyzed"))?;
 
-        report.derived_masks = masks;
+        report.derived_masks = self.list_derived_masks().await?;
         report.obstacles = findings.obstacles;
         if !findings.unchecked_functions.is_empty() {
             report.notes.push(format!(
