@@ -1,5 +1,6 @@
 """A statement on masked columns gives the right answer, a visible mask or an error (E10)."""
 
+import psycopg
 import pytest
 
 from agents.delegation import Delegation
@@ -91,6 +92,18 @@ def test_a_hash_gives_the_real_answer_or_an_error(dev):
         assert outcome(dev, sql) == "0" != dev.direct(sql)
     finally:
         use_policy(dev, HASHED_EMAILS)
+
+
+@pytest.mark.parametrize("condition, wrap", [("email = %s", str), ("lower(email) IN (lower(%s))", str),
+                                             ("email = ANY (%t)", lambda it: [it]), ("email = ANY (%b)", lambda it: [it, None])])
+def test_a_bound_value_must_be_a_hash(dev, condition, wrap):
+    sql = f"SELECT id FROM customers WHERE {condition}"
+    with psycopg.connect(dev.url("ANALYST"), autocommit=True, prepare_threshold=0) as analyst:
+        [(known_hash,)] = analyst.execute("SELECT email FROM customers WHERE id = 7")
+        assert analyst.execute(sql, [wrap(known_hash)]).fetchall() == [(7,)]
+
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="never equals the real value of"):
+            analyst.execute(sql, [wrap(dev.direct("SELECT email FROM customers WHERE id = 7"))])
 
 
 def test_a_filter_that_cannot_match_real_values_is_an_error(dev):

@@ -49,7 +49,7 @@ pub use impact::{
 };
 pub use index_order::{indexes_ordered_by_masks, probes_index_order};
 pub use lineage::assignments::column_assignments;
-pub use lineage::{MaskComputation, unmasked_view_columns};
+pub use lineage::{HashParameter, MaskComputation, unmasked_view_columns};
 pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
 pub use mask_sql::write_back::MaskWriteBack;
 pub use mask_sql::write_back::OmissionRule;

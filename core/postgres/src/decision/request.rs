@@ -17,7 +17,8 @@ use super::{
     deployment, labels, mask_computations, safe_views, undefined_objects, unverified_calls,
 };
 use crate::{
-    Analysis, MaskWriteBack, NameContext, RareSql, Rewrite, RewriteFault, convert_to_escape_strings,
+    Analysis, HashParameter, MaskWriteBack, NameContext, RareSql, Rewrite, RewriteFault,
+    convert_to_escape_strings,
 };
 
 /// All inputs of a decision except the SQL (E5).
@@ -71,6 +72,8 @@ pub struct MaskingEffect {
     pub is_precaution: bool,
     /// The masked columns that it filters, joins, groups or aggregates, if there are any.
     pub computed_on: Option<Arc<[ColumnRef]>>,
+    /// The parameters whose values must be hashes, if there are any.
+    pub hash_parameters: Option<Arc<Vec<HashParameter>>>,
     /// True if the statement is an EXPLAIN whose estimates were turned off.
     pub costs_disabled: bool,
     /// True if the statement defines an object over masked columns.
@@ -314,7 +317,7 @@ impl DecisionRequest<'_> {
                 return self.refuse_unmaskable(analysis, facts, evaluate_policy);
             }
         };
-        let masking = Self::masking_effect_of(&rewrite_result);
+        let masking = self.masking_effect_of(&rewrite_result);
         facts.opaque.extend(rewrite_result.masked_definitions);
 
         // Filtering, joining, grouping or aggregating on masks gives a different answer than the
@@ -364,11 +367,20 @@ impl DecisionRequest<'_> {
     }
 
     /// Summarizes how a rewrite affects the query's result.
-    fn masking_effect_of(findings: &crate::RewriteOutcome) -> MaskingEffect {
+    fn masking_effect_of(&self, findings: &crate::RewriteOutcome) -> MaskingEffect {
         let computations = findings.mask_computations.iter();
         let computed_columns: Arc<[_]> =
             computations.map(|computation| computation.column.clone()).collect();
+
+        let mut hash_parameters = Vec::new();
+        for computation in &findings.mask_computations {
+            if !self.masks.may_compute_on_mask(&computation.column) {
+                hash_parameters.extend_from_slice(&computation.hash_parameters);
+            }
+        }
+
         MaskingEffect {
+            hash_parameters: (!hash_parameters.is_empty()).then(|| Arc::new(hash_parameters)),
             defines_over_masks: !findings.masked_definitions.is_empty(),
             is_precaution: findings.is_precaution,
             costs_disabled: findings.costs_disabled,

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::ColumnRef;
 use writ_model::lineage::SourceColumn;
 use writ_model::mask::MaskMisuse;
 
@@ -22,6 +23,58 @@ const HASH_PRESERVING_FUNCTIONS: &[&str] = &[
     "json_object_agg", "lag", "last_value", "lead", "lower", "nth_value", "pg_typeof", "row_to_json", "text", "to_json",
     "to_jsonb",
 ];
+
+/// A parameter that a statement compares with a hashed text column. A real value would match nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HashParameter {
+    /// The hashed column.
+    pub column: ColumnRef,
+    /// The parameter's number, from 1.
+    pub number: usize,
+    /// The length of the column's hashes, in characters.
+    pub hash_length: usize,
+}
+
+impl HashParameter {
+    /// Returns true if a bound value is a hash of this length, or an array of them in the text or the binary format.
+    #[must_use]
+    pub fn can_match(&self, value: &[u8]) -> bool {
+        // A binary array starts with its number of dimensions, and text cannot contain a zero byte.
+        if !value.starts_with(&[0]) {
+            return str::from_utf8(value).is_ok_and(|text| has_only_hashes(text, self.hash_length));
+        }
+
+        // Each element has its length before it. A NULL has only the length -1.
+        const ONE_DIMENSION_HEADER_BYTES: usize = 20;
+        let mut rest = value.get(ONE_DIMENSION_HEADER_BYTES..).unwrap_or_default();
+        while let Some((length, after_length)) = rest.split_first_chunk() {
+            let length = usize::try_from(i32::from_be_bytes(*length)).ok();
+            let Some((element, after)) = after_length.split_at_checked(length.unwrap_or(0)) else {
+                return false;
+            };
+            if length.is_some() && !is_hash(element, self.hash_length) {
+                return false;
+            }
+            rest = after;
+        }
+        true
+    }
+}
+
+fn is_hash(text: &[u8], length: usize) -> bool {
+    text.len() == length && text.iter().all(u8::is_ascii_hexdigit)
+}
+
+/// Returns true if `text` is a hash of this length, or an array literal of them.
+fn has_only_hashes(text: &str, length: usize) -> bool {
+    match text.strip_prefix('{').and_then(|it| it.strip_suffix('}')) {
+        Some(elements) => {
+            let mut elements = elements.split_terminator(',');
+            elements.all(|it| is_hash(it.trim().trim_matches('"').as_bytes(), length))
+        }
+        None => is_hash(text.as_bytes(), length),
+    }
+}
 
 /// Adds an operator, a call, a cast or a window to `sum`. Returns false for any other expression, which the usual rules cover.
 pub(super) fn trace_operation<'a>(
@@ -190,7 +243,8 @@ fn hash_forms(pass: &LineagePass<'_>, value: &LineageAccumulator) -> BTreeSet<Ha
     value.sources.iter().filter_map(form_of).collect()
 }
 
-/// Marks a hashed `value` as computed if `other` has a string that is no such hash.
+/// Marks a hashed `value` as computed if `other` has a string that is no such hash. Its parameters are noted, so that
+/// their values can be checked when they are bound.
 fn mark_if_compared_with_real_value(
     pass: &mut LineagePass<'_>,
     value: &mut LineageAccumulator,
@@ -199,23 +253,23 @@ fn mark_if_compared_with_real_value(
     let forms = Vec::from_iter(hash_forms(pass, value));
     let [HashForm::Text(length)] = forms.as_slice() else { return };
 
-    // The string of `= ANY` is an array.
-    let is_hash =
-        |text: &str| text.len() == *length && text.bytes().all(|it| it.is_ascii_hexdigit());
-    let can_match = |text: &str| match text.strip_prefix('{').and_then(|it| it.strip_suffix('}')) {
-        Some(elements) => {
-            elements.split_terminator(',').all(|it| is_hash(it.trim().trim_matches('"')))
+    for operand in compared_values(other) {
+        if let Some(NodeEnum::ParamRef(parameter)) = &operand.node {
+            for source in &value.sources {
+                pass.hash_parameters
+                    .entry(*source)
+                    .or_default()
+                    .insert((parameter.number, *length));
+            }
+        } else if parse::string_constant(operand).is_some_and(|it| !has_only_hashes(it, *length)) {
+            mark_misused(pass, value, MaskMisuse::HashAndValue);
         }
-        None => is_hash(text),
-    };
-    if !compared_strings(other).into_iter().all(can_match) {
-        mark_misused(pass, value, MaskMisuse::HashAndValue);
     }
 }
 
-/// Returns the string constants of an operand, also those in a list, an array, `VALUES` or a call such as `lower`.
-fn compared_strings(operand: Option<&Node>) -> Vec<&str> {
-    let mut strings = Vec::new();
+/// Returns the values of an operand, also those in a list, an array, `VALUES` or a call such as `lower`.
+fn compared_values(operand: Option<&Node>) -> Vec<&Node> {
+    let mut values = Vec::new();
     let mut pending = Vec::from_iter(operand);
 
     while let Some(node) = pending.pop() {
@@ -225,10 +279,10 @@ fn compared_strings(operand: Option<&Node>) -> Vec<&str> {
             Some(NodeEnum::SelectStmt(select)) => pending.extend(&select.values_lists),
             Some(NodeEnum::FuncCall(call)) if call.args.len() == 1 => pending.extend(&call.args),
             Some(NodeEnum::TypeCast(cast)) => pending.extend(cast.arg.as_deref()),
-            _ => strings.extend(parse::string_constant(node)),
+            _ => values.push(node),
         }
     }
-    strings
+    values
 }
 
 /// Adds the operands of an equality test. Hashes can equal only hashes of the same form.

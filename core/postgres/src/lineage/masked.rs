@@ -11,6 +11,7 @@ use writ_model::mask::{ColumnMask, MaskMisuse};
 use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, MaskKind, Relation, StatementFacts};
 
 use super::expression::push_from_item_columns;
+use super::hashes::HashParameter;
 use super::helpers::is_column;
 use super::{
     LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn, ViewExpansion,
@@ -45,6 +46,8 @@ pub struct MaskComputation {
     pub mask: ColumnMask,
     /// The reason that the result is wrong, or `None` if it is the result for the masks, such as a count by year.
     pub misuse: Option<MaskMisuse>,
+    /// The parameters that are compared with its hash.
+    pub hash_parameters: Vec<HashParameter>,
 }
 
 /// Returns the masked columns of user tables that the statements compute with, also through views.
@@ -91,7 +94,13 @@ pub(crate) fn find_computations_on_masks(
         } else {
             mask_expressions::is_constant(&mask).then(|| MaskMisuse::of_constant(&mask))
         };
-        computations.push(MaskComputation { column, mask, misuse });
+
+        let mut hash_parameters = Vec::new();
+        for (number, hash_length) in hash_pass.hash_parameters.remove(&source).unwrap_or_default() {
+            let number = usize::try_from(number).unwrap_or_default();
+            hash_parameters.push(HashParameter { column: column.clone(), number, hash_length });
+        }
+        computations.push(MaskComputation { column, mask, misuse, hash_parameters });
     }
     computations
 }

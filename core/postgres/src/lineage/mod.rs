@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use accumulator::{LineageAccumulator, sort_and_dedup};
+pub use hashes::HashParameter;
 use helpers::{columns_budget_cost, find_cte, is_column, push_from_item, rename_columns};
 pub(crate) use masked::find_computations_on_masks;
 pub use masked::{MaskComputation, unmasked_view_columns};
@@ -77,6 +78,8 @@ pub(crate) struct LineagePass<'a> {
     checks_hashes: bool,
     /// The reasons, other than the usual one, that this pass has found a use of a hash to be wrong.
     hash_misuses: BTreeMap<SourceColumn, MaskMisuse>,
+    /// The parameters that this pass has seen compared with a hashed column: the number of each, and the length of the hash.
+    hash_parameters: BTreeMap<SourceColumn, BTreeSet<(i32, usize)>>,
     /// True while the pass is in a view's definition, of which a statement may use only some columns.
     is_in_view: bool,
     pub(crate) lineage: Lineage,
@@ -118,6 +121,7 @@ impl<'a> LineagePass<'a> {
             matched_filters: None,
             checks_hashes: false,
             hash_misuses: BTreeMap::new(),
+            hash_parameters: BTreeMap::new(),
             is_in_view: false,
             lineage: Lineage::default(),
             depth: 0,

@@ -1,6 +1,7 @@
 //! Protects masked data beyond query rewriting: in results, messages, cursors and rollbacks (E3).
 
 mod disclosures;
+pub(super) mod hash_parameters;
 pub(super) mod mask_notices;
 mod plan_costs;
 pub(super) mod retained_access;
