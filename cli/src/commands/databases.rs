@@ -145,8 +145,7 @@ async fn add_database(settings: &ClientSettings, args: AddDatabase) -> Result<Co
     let mut admin = client::connect(settings).await?;
     let shown = harden::preview_new_entry(settings, &mut admin, &database).await;
     harden::confirm_obstacles(&shown)?;
-    let command = Command::AddDatabase(v1::AddDatabase { database: Some(database.clone()) });
-    let reply = client::submit(&mut admin, command).await?;
+    let reply = harden::submit_entry(&mut admin, &database).await?;
 
     // The entry is saved at this point. Wait for the edges to try it.
     let reachability = poll_reachability(&mut admin, &name, &environment, reply.epoch).await?;

@@ -155,9 +155,31 @@ async fn change_entry(
         return Err(target.offer_choices(&format!("{login} may not create roles")));
     }
 
-    let command = Command::AddDatabase(v1::AddDatabase { database: Some(entry.clone()) });
-    let reply = client::submit(admin, command).await?;
+    let reply = submit_entry(admin, &entry).await?;
     wait_until_edge_serves(admin, &entry, reply.epoch).await
+}
+
+/// Adds or replaces a database's entry. An approval alone creates no roles, so this says what to run after one.
+pub(super) async fn submit_entry(
+    admin: &mut AdminClient,
+    entry: &v1::Database,
+) -> Result<v1::SubmitReply> {
+    let add = Command::AddDatabase(v1::AddDatabase { database: Some(entry.clone()) });
+    let command = v1::Command { command: Some(add) };
+    let name = qualified_name(&entry.environment, &entry.name);
+
+    let call = async |admin: &mut AdminClient| {
+        let reply = admin.submit(command.clone()).await;
+        let is_pending = reply.as_ref().is_err_and(|it| client::pending_approval_id(it).is_some());
+        if is_pending && !entry.no_roles {
+            print_note(&format!(
+                "note: if this command ends before the approval, create the roles afterwards with `writ databases harden {name} --apply`"
+            ));
+        }
+        reply
+    };
+    let wait = false;
+    client::submit_with_approval(admin, wait, call).await
 }
 
 /// Says which roles a new entry creates on its server.
