@@ -134,7 +134,7 @@ def test_generated_cases_give_the_same_replies(dev, pytestconfig):
             return [observe(session, protocol, case) for case in some]
 
     def run():
-        return {protocol: run_all("DEVELOPER", protocol, cases) for protocol in PROTOCOLS} | {"direct": run_all("DIRECT", "query", cases[:300])}
+        return {protocol: run_all("DEVELOPER", protocol, cases) for protocol in PROTOCOLS} | {"direct": run_all("DIRECT", "query", cases[:1000])}
 
     one, other = observe_both(dev, run)
     for protocol in PROTOCOLS:
@@ -146,7 +146,8 @@ def test_generated_cases_give_the_same_replies(dev, pytestconfig):
         rounds = [observe_both(dev, lambda: run_all("DEVELOPER", protocol, suspects)) for _ in range(REPEATS if suspects else 0)]
         replies = [[[it[version][at] for it in rounds] for version in (0, 1)] for at in range(len(suspects))]
         assert_none([(case, a[0], b[0]) for case, (a, b) in zip(suspects, replies) if a[0] != b[0] and a == a[:1] * REPEATS and b == b[:1] * REPEATS], "leak")
-    assert sum(a != b for a, b in zip(one["direct"], other["direct"])) > 100, "without the edge, many cases leak"
+    # About 330 of these 1,000 leak on MySQL, and 380 on MariaDB. The standard deviation between seeds is 15.
+    assert sum(a != b for a, b in zip(one["direct"], other["direct"])) > 270, "without the edge, many cases leak"
     errors = collections.Counter(seen[0].error.number for seen in one["query"] if seen[0].error)
     assert errors.total() < count * 0.35, errors
     broken = [(case, seen[0].error) for case, plain, seen in zip(cases, one["direct"], one["query"]) if seen[0].error and seen[0].error.number in (1064, 1054, 1146) and not plain[0].error]
