@@ -10,6 +10,7 @@ use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
+use super::classification::derived_masks::list_sources;
 use super::databases::{set_role_options, wait_until_edge_serves};
 use super::harden_report::format_obstacles;
 use crate::args::{AdministratorOptions, HardenArgs};
@@ -190,7 +191,7 @@ pub(crate) fn announce_roles(database: &Database) -> Option<String> {
         "creates the roles {restricted} and {writer} on the server, and others that policy needs"
     );
 
-    if database.engine.properties().needs_grant_option {
+    if database.engine.properties().roles.needs_grant_option {
         text += &format!(
             "; gives {} GRANT OPTION on its own databases, to keep their grants current",
             database.username
@@ -321,7 +322,7 @@ fn print_derived_masks(database: &str, report: &RoleReport) {
     let mut text =
         "These columns are masked because they are filled from sensitive ones:".to_owned();
     for mask in report.derived_masks.iter().take(LISTED_MASKS_MAX) {
-        text += &format!("\n  {}, from {}", mask.column, super::derived_masks::list_sources(mask));
+        text += &format!("\n  {}, from {}", mask.column, list_sources(mask));
     }
     if report.derived_masks.len() > LISTED_MASKS_MAX {
         text += &format!("\n  and {} more", report.derived_masks.len() - LISTED_MASKS_MAX);

@@ -31,8 +31,6 @@ pub struct EngineProperties {
     pub default_port: u16,
     /// The text before and after a quoted identifier. It is doubled inside one.
     pub identifier_quote: &'static str,
-    /// The length of the longest name of a role or an account, in bytes.
-    pub role_name_bytes_max: usize,
     /// The schema that statement facts give to its built-in functions.
     pub built_in_schema: &'static str,
     /// The schemas of the system catalogs that a [`crate::Catalog`] lists.
@@ -53,18 +51,27 @@ pub struct EngineProperties {
     pub has_session_labels: bool,
     /// True if a principal's groups can select a database role.
     pub has_role_mapping: bool,
-    /// Returns true if Writ computes a mask of this kind from the real value. Any other kind gives a constant.
-    pub computes_mask: fn(&MaskKind) -> bool,
-    /// True if an equality filter can use the real value of a masked column, where policy permits `Match`.
-    pub has_match_filters: bool,
-    /// True if tables have no owner, so that the main login needs `GRANT OPTION` to keep the roles' grants current.
-    pub needs_grant_option: bool,
+    /// The facts that determine its limited roles.
+    pub roles: RoleProperties,
     /// True if the edge can run a held statement and roll it back, to measure it.
     pub has_dry_runs: bool,
     /// True if policy gets the planner's estimate as `context.rows_expected`.
     pub has_policy_row_estimates: bool,
     /// True if the server counts the connections to each database, so that direct connections can be detected.
     pub has_session_census: bool,
+}
+
+/// The facts about an engine that determine the names and the privileges of its limited roles (E9).
+#[derive(Debug)]
+pub struct RoleProperties {
+    /// The length of the longest name of a role or an account, in bytes.
+    pub name_bytes_max: usize,
+    /// Returns true if Writ computes a mask of this kind from the real value. Any other kind gives a constant.
+    pub computes_mask: fn(&MaskKind) -> bool,
+    /// True if an equality filter can use the real value of a masked column, where policy permits `Match`.
+    pub has_match_filters: bool,
+    /// True if tables have no owner, so that the main login needs `GRANT OPTION` to keep the roles' grants current.
+    pub needs_grant_option: bool,
 }
 
 /// The system tables and columns that hold values which a server sampled from other tables.
@@ -82,7 +89,6 @@ const POSTGRESQL: EngineProperties = EngineProperties {
     url_schemes: &["postgresql", "postgres"],
     default_port: 5432,
     identifier_quote: "\"",
-    role_name_bytes_max: 63,
     built_in_schema: "pg_catalog",
     catalog_schemas: &["pg_catalog", "information_schema"],
     signaling_functions: &["pg_cancel_backend", "pg_terminate_backend", "pg_reload_conf"],
@@ -93,9 +99,12 @@ const POSTGRESQL: EngineProperties = EngineProperties {
     has_pooling: true,
     has_session_labels: true,
     has_role_mapping: true,
-    computes_mask: |kind| !matches!(kind, MaskKind::Redact | MaskKind::Null),
-    has_match_filters: true,
-    needs_grant_option: false,
+    roles: RoleProperties {
+        name_bytes_max: 63,
+        computes_mask: |kind| !matches!(kind, MaskKind::Redact | MaskKind::Null),
+        has_match_filters: true,
+        needs_grant_option: false,
+    },
     has_dry_runs: true,
     has_policy_row_estimates: true,
     has_session_census: true,
@@ -126,7 +135,6 @@ const MYSQL: EngineProperties = EngineProperties {
     url_schemes: &["mysql", "mariadb"],
     default_port: 3306,
     identifier_quote: "`",
-    role_name_bytes_max: 32,
     built_in_schema: MYSQL_BUILT_IN_SCHEMA,
     catalog_schemas: &["information_schema"],
     signaling_functions: &[],
@@ -140,9 +148,12 @@ const MYSQL: EngineProperties = EngineProperties {
     has_pooling: false,
     has_session_labels: false,
     has_role_mapping: false,
-    computes_mask: |kind| matches!(kind, MaskKind::Partial(_)),
-    has_match_filters: false,
-    needs_grant_option: true,
+    roles: RoleProperties {
+        name_bytes_max: 32,
+        computes_mask: |kind| matches!(kind, MaskKind::Partial(_)),
+        has_match_filters: false,
+        needs_grant_option: true,
+    },
     has_dry_runs: false,
     has_policy_row_estimates: false,
     has_session_census: false,

@@ -60,7 +60,7 @@ impl RoleSettings {
     #[must_use]
     pub fn prefix_bytes_max(engine: DatabaseEngine) -> usize {
         let suffix_bytes = LoginKind::Restricted.name_suffix().len() + 1 + ROLE_DIGEST_DIGITS;
-        engine.properties().role_name_bytes_max - suffix_bytes
+        engine.properties().roles.name_bytes_max - suffix_bytes
     }
 
     /// Returns true if a character may be in a prefix. Such a name needs no escaping in SQL.

@@ -164,7 +164,7 @@ impl MaskDecision {
         let engine = subject.database.engine.properties();
         let shows_keys = self.shows_keys
             && !column.harmless_keys.is_empty()
-            && (engine.computes_mask)(&MaskKind::HarmlessKeys { keys: BTreeSet::new() });
+            && (engine.roles.computes_mask)(&MaskKind::HarmlessKeys { keys: BTreeSet::new() });
 
         let kind = match &self.kind {
             _ if shows_keys => MaskKind::showing_keys(column.harmless_keys.clone()),

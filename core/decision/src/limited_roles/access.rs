@@ -149,7 +149,7 @@ impl MaskEvaluator<'_> {
 
     /// Returns what a session with these `masks` needs a column for, on the database's engine.
     fn use_under_masks(&self, masks: &ColumnMasks, column: &ColumnRef) -> ColumnUse {
-        let engine = self.subject.database.engine.properties();
+        let engine = &self.subject.database.engine.properties().roles;
         let of_relation = masks.masks_of_relation(&column.schema, &column.relation);
         let mask = match of_relation.and_then(|masks| masks.get(&column.column)) {
             None => None,

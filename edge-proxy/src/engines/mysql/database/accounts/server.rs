@@ -99,7 +99,7 @@ impl MainLoginAccess {
 
 /// The outcome of [`AccountServer::run_repairs`].
 #[derive(Default)]
-pub(super) struct RepairOutcome {
+pub(super) struct RepairResults {
     /// True if a statement failed because another session had locked its table.
     pub(super) has_met_lock: bool,
     /// The first statement's error that is due to missing privileges.
@@ -250,8 +250,8 @@ impl<'a> AccountServer<'a> {
     pub(super) async fn run_repairs(
         &self,
         repairs: &[GrantRepair],
-    ) -> Result<RepairOutcome, RoleSetupError> {
-        let mut outcome = RepairOutcome::default();
+    ) -> Result<RepairResults, RoleSetupError> {
+        let mut outcome = RepairResults::default();
         if repairs.is_empty() {
             return Ok(outcome);
         }

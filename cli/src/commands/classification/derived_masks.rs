@@ -64,7 +64,7 @@ fn add_to_row(row: &mut Value, mask: &DerivedMask) {
 }
 
 /// Names the first columns from which a column is filled.
-pub(super) fn list_sources(mask: &DerivedMask) -> String {
+pub(crate) fn list_sources(mask: &DerivedMask) -> String {
     let listed: Vec<&str> =
         mask.sources.iter().take(LISTED_SOURCES_MAX).map(String::as_str).collect();
     match mask.sources.len() - listed.len() {
