@@ -5,6 +5,7 @@ import pytest
 
 from agents.delegation import Delegation
 from approvals.helpers import wait_for_edge
+from corpus.wire import Url, Wire, cstring, message
 from masking.test_lookup import outcome
 from testkit.dev import awaited_request, until
 
@@ -98,6 +99,18 @@ def test_the_session_cannot_change_the_result(dev):
     assert zones.count("Asia/Tokyo") == 3, zones
 
 
+def commit_cursor_by_simple_query(dev, who):
+    """Declares a held cursor on the failing view without a Sync, sends a simple query, and returns all replies."""
+    session = Wire(Url(dev.url(who)))
+    declare_cursor = cstring("") + cstring("DECLARE c CURSOR WITH HOLD FOR TABLE reporting.failing") + bytes(2)
+    session.send(message(b"P", declare_cursor) + message(b"B", bytes(8)) + message(b"E", bytes(5)) + message(b"Q", cstring("SELECT 1")))
+
+    while session.receive()[0] != b"Z":
+        pass
+    session.socket.close()
+    return str(session.messages)
+
+
 def test_plans_errors_and_writes_reveal_nothing(dev):
     ssn = dev.direct("SELECT ssn FROM customers LIMIT 1")
     assert ssn in outcome(dev, "TABLE reporting.failing", who="DIRECT")
@@ -105,6 +118,14 @@ def test_plans_errors_and_writes_reveal_nothing(dev):
                      ["DECLARE c CURSOR WITH HOLD FOR TABLE reporting.failing"], ["PREPARE p AS TABLE reporting.failing", "EXECUTE p"]):
         error = outcome(dev, *commands)
         assert "22P02" in error and ssn not in error, error
+
+    # A simple query commits the open series, and so computes the rows of its cursor.
+    assert ssn in commit_cursor_by_simple_query(dev, "DIRECT"), "control"
+    error = commit_cursor_by_simple_query(dev, "ANALYST")
+    assert "22P02" in error and ssn not in error, error
+
+    scans = "SELECT seq_scan IS NULL FROM pg_stat_xact_user_tables WHERE relname = 'customers'"
+    assert outcome(dev, scans) == "t" and outcome(dev, scans, who="ADMIN") == "f"
 
     for commands in (["EXPLAIN TABLE reporting.signups"], ["EXPLAIN ANALYZE TABLE reporting.signups"],
                      ["PREPARE p AS TABLE reporting.signups", "EXPLAIN ANALYZE EXECUTE p"]):

@@ -145,7 +145,8 @@ impl EngineCatalog for PostgresSnapshot {
             &self.catalog,
         )?;
 
-        masks.add_declared_views(&declared_views(&self.known, &self.catalog));
+        let views = declared_views(&self.known, &self.catalog);
+        writ_postgres::apply_declared_views(&self.catalog, &views, &mut masks);
         if session.prefers_null_masks() {
             masks.prefer_null();
         }

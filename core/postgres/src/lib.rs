@@ -72,7 +72,7 @@ pub use routines::fast_path::function_call_as_select;
 pub use routines::raised_messages::may_raise_masked_value;
 pub use routines::trigger_writes::{has_unmeasurable_trigger, trigger_writes};
 pub use side_channels::{
-    SERVER_ACTIVITY_COLUMN, SERVER_STATISTICS_COLUMN, mask_server_activity,
+    SERVER_ACTIVITY_COLUMN, SERVER_STATISTICS_COLUMN, apply_declared_views, mask_server_activity,
     may_read_server_activity, show_server_activity, unclassified_builtins,
 };
 pub use sql_text::ascii::to_ascii_sql;

@@ -7,9 +7,10 @@
 //! functions, and options of EXPLAIN and VACUUM (E3).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::mask::{ColumnMask, SERVER_ACTIVITY_TAG};
+use writ_model::mask::{ColumnMask, DeclaredView, SERVER_ACTIVITY_TAG};
 use writ_model::{
     Catalog, ColumnMasks, MaskKind, OpaqueReason, Relation, RelationKind, StatementFacts,
     StatementKind, Tag,
@@ -114,6 +115,29 @@ pub fn mask_server_activity(catalog: &Catalog, masks: &mut ColumnMasks) {
         }
 
         for column in relation.columns.iter().filter(|c| !shown.contains(c.name.as_str())) {
+            let mask = ColumnMask { kind: MaskKind::Null, tag: tag.clone() };
+            masks.insert(&relation.schema, &relation.name, &column.name, mask);
+        }
+    }
+}
+
+/// Adds the views that are declared safe to a principal's masks. If one applies, the counters of scans are masked too,
+/// because they count the rows that its conditions select. A principal that may see statistics keeps them.
+pub fn apply_declared_views(
+    catalog: &Catalog,
+    views: &[Arc<DeclaredView>],
+    masks: &mut ColumnMasks,
+) {
+    masks.add_declared_views(views);
+    if masks.shows_activity_stats() || !masks.declared_views().any(|view| view.is_current) {
+        return;
+    }
+    let Ok(tag) = SERVER_ACTIVITY_TAG.parse::<Tag>() else { return };
+
+    for relation in catalog.relations().iter().filter(|it| it.schema == "pg_catalog") {
+        let is_counter =
+            |name: &str| relation.name.starts_with("pg_stat_") && name.ends_with("_scan");
+        for column in relation.columns.iter().filter(|it| is_counter(&it.name)) {
             let mask = ColumnMask { kind: MaskKind::Null, tag: tag.clone() };
             masks.insert(&relation.schema, &relation.name, &column.name, mask);
         }

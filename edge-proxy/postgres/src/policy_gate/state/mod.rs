@@ -219,9 +219,10 @@ impl DatabaseState {
 
         // A transaction's own DDL can end a declaration.
         if std::ptr::eq(catalog, Arc::as_ptr(&self.catalog)) {
-            masks.add_declared_views(&self.declared_views);
+            writ_postgres::apply_declared_views(catalog, &self.declared_views, &mut masks);
         } else {
-            masks.add_declared_views(&declared_views(&self.known_columns, catalog));
+            let views = declared_views(&self.known_columns, catalog);
+            writ_postgres::apply_declared_views(catalog, &views, &mut masks);
         }
 
         if login != LoginKind::Main {

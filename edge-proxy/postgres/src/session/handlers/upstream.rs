@@ -16,7 +16,9 @@ use crate::session::limits::metering::{FrameAction, fail_copy_in_if_over_limit};
 use crate::session::limits::row_counts;
 use crate::session::masking::rollback_oracle::charge_suspended_portal_guesses;
 use crate::session::masking::screening::has_complete_frame;
-use crate::session::masking::server_messages::{forward_notice, redact_setting, send_frame_parts};
+use crate::session::masking::server_messages::{
+    forward_notice, note_declared_cursor, redact_setting, send_frame_parts,
+};
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::partial_frames::subtract_up_to;
@@ -432,6 +434,10 @@ impl<G: Gate> Session<G> {
         // its own.
         if command == b"PREPARE" && !login.has_connection_set_aside() {
             protocol.prepared.note_prepare_succeeded(&protocol.replies.pending);
+        }
+
+        if command == b"DECLARE CURSOR" {
+            note_declared_cursor(&mut protocol.replies);
         }
 
         // A write to a masked column can test a guess at its value and then be rolled back. Such

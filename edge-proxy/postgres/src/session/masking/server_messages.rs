@@ -122,8 +122,20 @@ fn replace_text(body: &[u8], message: &[u8], hint: Option<&[u8]>) -> Vec<u8> {
     fields
 }
 
+/// Notes that the running statement has declared a cursor.
+#[cold]
+pub(crate) fn note_declared_cursor(replies: &mut ReplyTracker) {
+    let running = replies.pending.front().and_then(PendingReply::running_statement);
+    let reads_real_values = running.is_some_and(|run| run.decision.masking.reads_real_values);
+    replies.has_cursor_on_real_values |= reads_real_values;
+}
+
 /// Returns true if the running statement reads a masked column, or may continue one that does.
 fn reads_real_values(gate: &impl Gate, replies: &ReplyTracker) -> bool {
+    if replies.has_cursor_on_real_values {
+        return true;
+    }
+
     let may_read = || gate.redaction_rules().is_some_and(|rules| rules.may_read_real_values);
     let Some(run) = replies.pending.front().and_then(PendingReply::running_statement) else {
         // A commit computes the rows of a cursor that outlives its transaction.

@@ -40,6 +40,8 @@ pub(crate) struct ReplyTracker {
     /// Nothing was forwarded since the last Flush or Sync.
     pub(crate) flushed: bool,
     pub(crate) copy_in: CopyInState,
+    /// The open transaction has declared a cursor that reads masked columns. Any statement that commits may compute its rows.
+    pub(crate) has_cursor_on_real_values: bool,
 }
 
 impl Default for ReplyTracker {
@@ -50,6 +52,7 @@ impl Default for ReplyTracker {
             block: BlockChanges::default(),
             skipping_to_sync: false,
             awaits_sync: false,
+            has_cursor_on_real_values: false,
             series: SeriesProgress::default(),
             flushed: true,
             copy_in: CopyInState::No,

@@ -75,6 +75,7 @@ impl ReplyTracker {
     #[inline]
     pub(crate) fn set_transaction_status(&mut self, status: TransactionStatus) {
         self.transaction = status;
+        self.has_cursor_on_real_values &= status != TransactionStatus::Idle;
         if self.block.may_have_ended {
             let mut running = self.pending.iter().filter_map(PendingReply::running_statement);
             self.block.may_have_ended =
