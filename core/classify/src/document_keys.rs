@@ -31,6 +31,8 @@ const PATHS_MAX: usize = 400;
 const VALUES_MAX: usize = 1_000;
 /// Words in the name of an object whose keys are data, such as `votes_by_user`.
 const MAP_WORDS: &str = "by per map users members accounts customers contacts people owners";
+/// Words in the name of a key whose long numbers are IDs, times or amounts.
+const COUNTED_WORDS: &str = "id ids at time timestamp ts date ms duration count total amount cents price size bytes version";
 /// The standard names with a number in them. Any other number in a key may be an ID.
 const WORDS_WITH_DIGITS: &str =
     "2fa 3ds b2b e2e i18n ipv4 ipv6 md5 oauth2 p50 p90 p95 p99 s3 sha1 sha256 utf8 v1 v2 v3";
@@ -110,7 +112,7 @@ fn add_path(keys: &mut DocumentKeys, values: PathValues, finding: &ColumnFinding
         || name_hints::suggests_free_text(&values.path)
         || texts.iter().any(|text| text.split_whitespace().count() > 2);
     let is_uncertain = tag.is_some()
-        || (may_be_prose && !has_low_cardinality(&texts))
+        || ((may_be_prose || may_identify_person(&words, &texts)) && !has_low_cardinality(&texts))
         || percent_matching(&texts, person_names::has_full_name_format) >= 50;
 
     if is_sensitive || (is_uncertain && texts.len() >= SETTLED_VALUES_MIN) {
@@ -118,6 +120,27 @@ fn add_path(keys: &mut DocumentKeys, values: PathValues, finding: &ColumnFinding
     } else if !is_uncertain && values.is_field {
         keys.harmless.insert(values.path);
     }
+}
+
+/// Returns true if the values under a key with these `words` can be coordinates, phone numbers, one-time codes or names.
+fn may_identify_person(words: &[String], texts: &[&str]) -> bool {
+    const CODE_DIGITS_MIN: usize = 6;
+    const COORDINATE_DECIMALS_MIN: usize = 3;
+    const DEGREES_MAX: f64 = 180.0;
+
+    let is_counted = name_hints::has_listed_word(words, COUNTED_WORDS);
+    let is_long_number = |text: &str| {
+        !is_counted && text.len() >= CODE_DIGITS_MIN && text.bytes().all(|it| it.is_ascii_digit())
+    };
+    let is_coordinate = |text: &str| {
+        let decimals = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+        let degrees = text.parse::<f64>().unwrap_or(f64::INFINITY);
+        decimals >= COORDINATE_DECIMALS_MIN && degrees.abs() <= DEGREES_MAX
+    };
+
+    let may_identify =
+        |text: &str| is_long_number(text) || is_coordinate(text) || may_be_user_name(text);
+    percent_matching(texts, may_identify) >= 50
 }
 
 /// Returns true if the last key of a path suggests sensitive data, alone or together with the keys above it.

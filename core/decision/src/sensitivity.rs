@@ -77,7 +77,18 @@ impl KnownColumns {
         for entry in reported.chain(findings).chain(overrides) {
             merged.add_classification(entry);
         }
+        merged.hide_keys_named_after_tagged_columns();
         merged
+    }
+
+    /// Removes the harmless keys that have the name of a column with a manual tag. A document is often a copy of a row, and
+    /// only a person could tell that this column is sensitive.
+    fn hide_keys_named_after_tagged_columns(&mut self) {
+        let tagged: HashSet<String> =
+            self.tagged_by_override.iter().map(|it| it.column.to_lowercase()).collect();
+        for keys in self.harmless_keys.values_mut() {
+            keys.retain(|path| !path.split('.').any(|key| tagged.contains(&key.to_lowercase())));
+        }
     }
 
     /// Records the classification of one column, replacing the tags that it had. A classification

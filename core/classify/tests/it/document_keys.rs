@@ -28,7 +28,16 @@ fn codes_numbers_and_flags_are_harmless_at_any_depth() {
 
 #[test]
 fn sensitive_and_uncertain_values_are_not_harmless() {
-    let entries: [fn(&mut Numbers) -> String; 8] = [
+    let entries: [fn(&mut Numbers) -> String; 11] = [
+        |n| {
+            format!(
+                r#""loc": [37.{}, -122.{}]"#,
+                1 + 2 * n.below(400) + 100,
+                101 + 2 * n.below(400)
+            )
+        },
+        |n| format!(r#""via": 1250555{}"#, n.digits(4)),
+        |n| format!(r#""code": 1{}"#, n.digits(5)),
         |n| format!(r#""salary": {}"#, n.below(90_000)),
         |n| format!(r#""peer": "198.51.100.{}""#, n.below(250)),
         |n| format!(r#""who": "{}""#, n.pick(&["Anna Smith", "Zbigniew Wrobel"])),
