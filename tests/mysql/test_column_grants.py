@@ -234,3 +234,43 @@ def test_the_check_names_a_table_whose_columns_are_all_masked(dev):
         assert dana.value("DESCRIBE subscribers") == "email"
         assert "harden app --check" in dana.query("SELECT count(*) FROM subscribers").error.message
     direct(dev, "DROP TABLE subscribers")
+
+
+def test_a_view_that_depends_on_the_account_is_closed(dev):
+    direct(dev, "CREATE VIEW mine AS SELECT id FROM counters WHERE user() LIKE 'app@%'")
+    assert direct(dev, "SELECT id FROM mine") == [("1",)]
+    assert "the view app.mine depends on the current account" in harden(dev, "--check").stderr
+    with connect(dev) as dana:
+        assert dana.query("SELECT id FROM mine").error.number in DENIED
+    direct(dev, "DROP VIEW mine")
+
+
+def test_a_grant_to_the_anonymous_user_is_found(dev, root):
+    # The server prefers the row with the more specific host to the account's own, and SHOW GRANTS does not list it.
+    root.rows("INSERT INTO mysql.db (host, db, user, select_priv) VALUES ('127.0.0.1', 'app', '', 'Y')")
+    columns = ", ".join(row[0] for row in root.rows("SHOW COLUMNS FROM mysql.db")[1:])
+    root.rows(f"INSERT INTO mysql.db SELECT '127.0.0.1', {columns} FROM mysql.db WHERE user = 'app'")
+    root.rows("FLUSH PRIVILEGES")
+    try:
+        assert "ssn" in readable(dev, "app_writer")
+        assert "can read the whole database" in harden(dev, "--check", check=False).stdout
+    finally:
+        root.rows("DELETE FROM mysql.db WHERE host = '127.0.0.1'")
+        root.rows("FLUSH PRIVILEGES")
+        harden_as_operator(dev)
+    assert "can read the whole database" not in harden(dev, "--check").stdout
+
+
+def test_a_take_over_resets_the_accounts_that_the_edge_created(dev, root):
+    root.rows("GRANT CREATE USER ON *.* TO app")
+    try:
+        use_policy(dev, PARTIAL_EMAIL)
+        account = account_of(dev, "ANALYST")
+        root.rows(f"ALTER USER {account} IDENTIFIED BY 'of-an-earlier-secret'")
+        assert "--take-over" in str(login_error(url_of(dev, "ANALYST")))
+
+        harden(dev, "--apply", "--take-over")
+        assert account_of(dev, "ANALYST") == account
+    finally:
+        root.rows("REVOKE CREATE USER ON *.* FROM app")
+        use_policy(dev, "")

@@ -13,6 +13,46 @@ use crate::syntax::lexer::{Tokens, tokenize};
 use crate::syntax::tokens::ObjectName;
 use crate::{NameScope, StatementAnalysis, analyze, quote_name};
 
+/// The built-in functions whose result differs between the main login and a limited account.
+const ACCOUNT_FUNCTIONS: [&str; 5] =
+    ["current_role", "current_user", "session_user", "system_user", "user"];
+
+fn analyze_view(
+    view: &MysqlTable,
+    catalog: &MysqlCatalog,
+    masks: &ColumnMasks,
+) -> StatementAnalysis {
+    let query = format!("SELECT 1 FROM {}.{}", quote_name(&view.schema), quote_name(&view.name));
+    analyze(query.as_bytes(), catalog, &NameScope::default(), masks)
+}
+
+/// Returns true if a view could silently give a limited account other rows than the main login (E10).
+fn depends_on_account(view: &StatementAnalysis) -> bool {
+    let mut names = view.facts.functions.iter().filter_map(|it| it.rsplit('.').next());
+    names.any(|name| ACCOUNT_FUNCTIONS.contains(&name))
+}
+
+/// Returns the reason that a relation is closed, unless the edge would refuse to read it under any account.
+pub(super) fn explain_if_closed(
+    table: &MysqlTable,
+    readable: &BTreeSet<&str>,
+    catalog: &MysqlCatalog,
+) -> Option<String> {
+    if !readable.is_empty() {
+        return None;
+    }
+
+    let name = format!("{}.{}", table.schema, table.name);
+    if table.definition.is_none() {
+        return Some(format!(
+            "every column of {name} is masked, so the server does not let a limited account query it"
+        ));
+    }
+    depends_on_account(&analyze_view(table, catalog, &ColumnMasks::default())).then(|| {
+        format!("the view {name} depends on the current account, so limited accounts cannot read it; query its tables instead")
+    })
+}
+
 /// Returns the columns that sessions with these `masks` see, or from which they compute a mask.
 pub(super) fn readable_columns<'t>(
     table: &'t MysqlTable,
@@ -21,9 +61,8 @@ pub(super) fn readable_columns<'t>(
 ) -> BTreeSet<&'t str> {
     // A view reads with its definer's privileges. Even its other columns can reveal a masked one, through a condition.
     if table.definition.is_some() {
-        let query =
-            format!("SELECT 1 FROM {}.{}", quote_name(&table.schema), quote_name(&table.name));
-        if analyze(query.as_bytes(), catalog, &NameScope::default(), masks).is_unmaskable {
+        let analysis = analyze_view(table, catalog, masks);
+        if analysis.is_unmaskable || depends_on_account(&analysis) {
             return BTreeSet::new();
         }
     }

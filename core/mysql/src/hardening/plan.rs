@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use writ_decision::limited_roles::{LimitedRole, RoleProblem};
 use writ_model::config::LoginKind;
 
-use super::closed_relations::readable_columns;
+use super::closed_relations::{explain_if_closed, readable_columns};
 use super::grants::{AccountGrants, GrantSet, ServerSchemas, column_privilege, privilege_list};
 use super::quote_account;
 use crate::catalog::{MysqlCatalog, MysqlTable};
@@ -20,8 +20,8 @@ pub struct GrantPlan {
     wanted: GrantSet,
     /// The tables and views of which the account must not read everything, by the object of their `GRANT`.
     guarded: BTreeMap<String, GuardedTable>,
-    /// The names of the tables in which the account may read no column.
-    closed_tables: Vec<String>,
+    /// The reasons why the account cannot query some tables and views that its sessions otherwise could.
+    notes: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl GrantPlan {
             kind: role.kind,
             wanted: main.grants_for(role.kind, schemas),
             guarded: BTreeMap::new(),
-            closed_tables: Vec::new(),
+            notes: Vec::new(),
         };
 
         let catalog = &tables.catalog;
@@ -85,6 +85,7 @@ impl GrantPlan {
 
                 plan.wanted.entry(object.clone()).or_default().extend(privileges);
                 plan.guard_table(object, table, &readable);
+                plan.notes.extend(explain_if_closed(table, &readable, catalog));
             }
         }
 
@@ -102,15 +103,18 @@ impl GrantPlan {
 
         forbidden.insert("select".to_owned());
         self.guarded.insert(object, GuardedTable { oid: table.oid, forbidden });
-        if readable.is_empty() && table.definition.is_none() {
-            self.closed_tables.push(format!("{}.{}", table.schema, table.name));
-        }
     }
 
-    /// Returns the names of the tables that the account cannot query, because it may read none of their columns.
+    /// Returns the reasons why the account cannot query some tables and views that its sessions otherwise could.
     #[must_use]
-    pub fn closed_tables(&self) -> &[String] {
-        &self.closed_tables
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
+
+    /// Returns the IDs of the tables of which the account must not read everything.
+    #[must_use]
+    pub fn guarded_tables(&self) -> BTreeSet<u32> {
+        self.guarded.values().map(|table| table.oid).collect()
     }
 
     /// Returns the statements that turn the `held` privileges into the planned ones, with the revocations first. They

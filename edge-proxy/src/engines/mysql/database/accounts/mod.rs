@@ -216,10 +216,16 @@ impl MysqlDatabase {
             grants = self.read_existing_account(server, role).await?;
         }
 
+        let exposed_tables = if server.reads_whole_database(role).await? {
+            plan.guarded_tables()
+        } else {
+            plan.exposed_tables(&AccountGrants::new(&role.name, &grants))
+        };
+
         let account = FollowedAccount {
             role: role.clone(),
             updated_for: state,
-            exposed_tables: plan.exposed_tables(&AccountGrants::new(&role.name, &grants)),
+            exposed_tables,
             grants: Arc::new(grants),
             needs_retry: outcome.has_met_lock || repairs.len() < needed_count,
         };

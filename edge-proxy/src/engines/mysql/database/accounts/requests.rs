@@ -96,7 +96,9 @@ impl MysqlDatabase {
         let planned = self.plan_accounts(request.proposed_policy.clone()).await?;
         let is_by_main_login =
             request.administrator.is_none() && request.action != RoleAction::Script;
-        if !(is_by_main_login && server.main.creates_on_demand()) {
+
+        // An account with an outdated password looks like a missing one, so a take-over resets all of them.
+        if request.takes_over || !(is_by_main_login && server.main.creates_on_demand()) {
             return Ok(planned);
         }
 
@@ -213,16 +215,25 @@ impl MysqlDatabase {
         report: &mut RoleReport,
     ) -> Result<(), RoleSetupError> {
         let state = self.current_state()?;
-        let mut closed_tables = BTreeSet::new();
+        let mut notes = BTreeSet::new();
 
         for PlannedRole { role, .. } in needed {
             // The grants of an account that no session has used may be outdated, as its first session would find.
-            if self.has_limited_roles() && !self.is_account_ready(role) {
+            let reads_whole_database = server.reads_whole_database(role).await.unwrap_or_default();
+            if self.has_limited_roles() && (reads_whole_database || !self.is_account_ready(role)) {
                 let _ = self.update_grants(server, role).await;
+            }
+            if reads_whole_database {
+                report.problems.push(RoleProblem {
+                    role: role.name.clone(),
+                    kind: "reads_masked".to_owned(),
+                    object: self.database().dbname.clone(),
+                    description: "can read the whole database; revoke SELECT from the account, from PUBLIC and from the anonymous user".to_owned(),
+                });
             }
 
             let plan = server.main.plan_grants(role, &state).await?;
-            closed_tables.extend(plan.closed_tables().iter().cloned());
+            notes.extend(plan.notes().iter().cloned());
             match server.read_account_grants(role).await {
                 Ok(Some(rows)) => {
                     report.problems.extend(plan.problems(&AccountGrants::new(&role.name, &rows)));
@@ -234,11 +245,7 @@ impl MysqlDatabase {
             }
         }
 
-        for table in closed_tables {
-            report.notes.push(format!(
-                "every column of {table} is masked, so the server does not let a limited account query it"
-            ));
-        }
+        report.notes.extend(notes);
         self.check_main_login(server, report);
         Ok(())
     }

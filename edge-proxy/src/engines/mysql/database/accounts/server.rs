@@ -26,6 +26,8 @@ const OTHER_CONNECTIONS_QUERY: &str = "SELECT COUNT(*) FROM information_schema.p
 const NOT_PERMITTED_ERRORS: [u16; 9] = [1044, 1045, 1142, 1143, 1227, 1269, 1290, 1370, 1410];
 /// The errors of a lock timeout and of a deadlock.
 const LOCK_ERRORS: [u16; 2] = [1205, 1213];
+/// The error for a table that does not exist.
+const NO_SUCH_TABLE_ERROR: u16 = 1146;
 /// The error of `CREATE USER` for an account that exists.
 const ACCOUNT_EXISTS_ERROR: u16 = 1396;
 
@@ -149,6 +151,26 @@ impl<'a> AccountServer<'a> {
                 self.query_as_account(&role.name, GRANTS_QUERY).await
             }
             grants => Ok(grants),
+        }
+    }
+
+    /// Returns true if an account has `SELECT` on all of the default database. [`GRANTS_QUERY`] omits what an account
+    /// inherits from the anonymous user, so this asks the server.
+    pub(super) async fn reads_whole_database(
+        &self,
+        role: &LimitedRole,
+    ) -> Result<bool, RoleSetupError> {
+        // The server checks privileges before it looks for the table.
+        let database = quote_name(&self.served.database().dbname);
+        let probe = format!("SELECT 1 FROM {database}.writ_no_such_table");
+
+        let Err(error) = query_once(self.served.account_login(&role.name).target(), &probe).await
+        else {
+            return Ok(false);
+        };
+        match error_number(&error) {
+            Some(number) => Ok(number == NO_SUCH_TABLE_ERROR),
+            None => Err(RoleSetupError::failed(error)),
         }
     }
 
