@@ -19,6 +19,8 @@ callable AS (
     SELECT f.prosrc OPERATOR(pg_catalog.~*) '\msession_user\M' OR f.tree OPERATOR(pg_catalog.~) 'SQLVALUEFUNCTION :op 12 ') AS s (by_session)
   WHERE (s.by_session OR NOT f.prosecdef) AND (f.tree OPERATOR(pg_catalog.~) p.of_tree
     OR f.prosrc OPERATOR(pg_catalog.~*) '(?<![\w."''])(current_user|current_role|session_user)\M|("current_user"|"session_user"|getpgusername)\s*\('
+    -- The synonym `user` is also a common word, so it counts only where a value must be.
+    OR f.prosrc OPERATOR(pg_catalog.~*) '(\mselect|\mreturn|=)\s+user\M(?![.("])|(?<![\w."''])user\s*(=|::)'
     OR f.prosrc OPERATOR(pg_catalog.~*) '\m(pg_has_role|has_[a-z_]+_privilege)"?\s*\((?!\s*[\w"]+\.writ_(current|session)_user)')
   UNION
   SELECT caller.oid, d.origin, d.by_session
