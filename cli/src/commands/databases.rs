@@ -119,7 +119,11 @@ async fn remove_database(settings: &ClientSettings, name: String) -> Result<Comm
     let reply =
         client::submit(&mut admin, Command::RemoveDatabase(v1::RemoveDatabase { name })).await?;
 
-    if let Some(v1::Database { no_roles: false, role_prefix: prefix, .. }) = entry {
+    // Another entry can have the same prefix, and the roles may be its own.
+    let others = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
+    if let Some(v1::Database { no_roles: false, role_prefix: prefix, .. }) = entry
+        && !others.iter().any(|other| !other.no_roles && other.role_prefix == prefix)
+    {
         print_note(&format!(
             "note: the roles whose names start with {prefix}_restricted and {prefix}_writer remain on the server. \
              No edge uses them, and a DBA can drop them."

@@ -147,8 +147,13 @@ impl DevDatabase for PostgresEngine {
         Ok(services)
     }
 
-    fn guide_examples(&self, _: &DevSettings) -> String {
-        GUIDE_EXAMPLES.to_owned()
+    fn guide_examples(&self, settings: &DevSettings) -> String {
+        // An external database gets no roles.
+        match settings.database_url {
+            None => GUIDE_EXAMPLES.to_owned(),
+            Some(_) => GUIDE_EXAMPLES
+                .replace(", as a database role that has no privilege on the masked columns", ""),
+        }
     }
 }
 
