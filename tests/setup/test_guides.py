@@ -133,9 +133,21 @@ def database_roles(page, site):
     site.dev.as_superuser("ALTER ROLE shop_writer PASSWORD 'changed'")
     assert "--admin-username" in ada.run(page.take("--apply")[0]).stderr  # shop_app cannot create roles.
     page.run(ada, "--admin-username", {"…": site.dev.superuser_password()})
-    page.run(ada, "--check")
+    for _ in "the schema report", "the list of problems":
+        page.run(ada, "--check")
     assert "prod/shop" not in site("cp1").output("writ apply -f writ.yaml --dry-run")
     shows(site("dana"), psql("SELECT current_user"), "shop_writer")
+
+
+def safe_views(page, site):
+    ada, dana, query = site("ada"), site("dana"), psql("SELECT 'found ' || (people > 0) FROM reporting.signups")
+    site.dev.as_superuser("CREATE SCHEMA reporting AUTHORIZATION shop_app")
+    site.dev.direct("CREATE VIEW reporting.signups AS SELECT count(*) AS people FROM customers WHERE email NOT LIKE '%@test.invalid'")
+    shows(ada, page.take("--reason")[0] + " 2>&1", "test.invalid")
+    shows(dana, query, "found true")
+    page.run(ada, "--reset")
+    until("the withdrawal", lambda: dana.run(query).returncode)
+    site.dev.direct("DROP SCHEMA reporting CASCADE")
 
 
 def approving(page, site):
@@ -273,10 +285,10 @@ def mysql(page, site):
 
 
 PAGES = {
-    "guides/connecting": connecting, "guides/database-roles": database_roles, "guides/approving": approving,
-    "guides/migrations": migrations, "guides/templates": templates, "guides/temporary-access": temporary_access,
-    "guides/agents": agents, "reference/questions": audit, "guides/policy": policy, "guides/evidence": evidence,
-    "guides/mysql": mysql,
+    "guides/connecting": connecting, "guides/database-roles": database_roles, "guides/safe-views": safe_views,
+    "guides/approving": approving, "guides/migrations": migrations, "guides/templates": templates,
+    "guides/temporary-access": temporary_access, "guides/agents": agents, "reference/questions": audit,
+    "guides/policy": policy, "guides/evidence": evidence, "guides/mysql": mysql,
 }
 
 
