@@ -31,6 +31,8 @@ def dev(server):
 def test_each_session_gets_the_account_that_its_principal_needs(dev):
     assert [account_of(dev, it) for it in ("DEVELOPER", "AGENT", "ANALYST", "ADMIN")] == ["app_writer", "app_writer", "app_restricted", "app"]
     assert "the right privileges" in harden(dev, "--check").stdout
+    with connect_directly_as(dev, "app_writer") as writer:
+        assert writer.value("SELECT count(visits) FROM people") == "26" and writer.query("SELECT ssn FROM people").error.number == 1143
     assert "app_writer" in dev.writ("whoami", "--database", "app", token="DEVELOPER").stdout
     assert "only a member of admins" in dev.writ("databases", "harden", "app", "--check", token="DEVELOPER", check=False).stderr
 

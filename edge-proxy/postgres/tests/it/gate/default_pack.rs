@@ -156,7 +156,7 @@ fn cache_scopes_of_past_time_periods_are_evicted() {
 }
 
 #[test]
-fn statements_sharing_cached_facts_forward_and_record_their_own_text() {
+fn slow_statements_sharing_cached_facts_forward_and_record_their_own_text() {
     let mut gate = gate("user:dana");
     // The second time by what was noted of the text, and later by itself.
     for n in (1..50).chain(1..50).chain(1..50) {
