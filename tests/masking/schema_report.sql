@@ -64,7 +64,7 @@ CALL pg_temp.add_policy('restrictive', false, 'AS RESTRICTIVE USING (id = 1)');
 CALL pg_temp.add_policy('for_main', true, 'TO shop_app USING (id < 5)');
 CALL pg_temp.add_policy('for_roles', true, 'USING (id < 6)');
 CALL pg_temp.add_policy('by_tag', true, 'USING (kind IS NOT NULL)');
-CALL pg_temp.add_policy('by_name', true, 'USING (kind = current_user) WITH CHECK (kind = session_user)');
+CALL pg_temp.add_policy('by_name', true, $$USING (kind = current_user AND kind <> 'a current_user') WITH CHECK (kind = session_user)$$);
 CALL pg_temp.add_policy('by_membership', true, $$USING (pg_has_role('shop_app', 'MEMBER') AND id < 7)$$);
 CALL pg_temp.add_policy('deep', true, 'USING (is_mine(kind))');
 CALL pg_temp.add_policy('ungranted', true, 'USING (tripled(id) < 10)');

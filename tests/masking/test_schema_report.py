@@ -37,6 +37,39 @@ WORKING = [
     ("ANALYST", "SELECT count(srid) FROM spatial_ref_sys"),
 ]
 
+# Ways in which a trigger on `staff` copies an address. `{0}` is a table (id, v), and `{0}_add(id, label, v)` inserts into it.
+COPIES = {
+    "comment": "PERFORM {0}_add(NEW.id, -- 1) the key\n '', /* 2); the row */ to_jsonb(NEW)::text)",
+    "string": "PERFORM {0}_add(NEW.id, '1) address; ', NEW.email)",
+    "string_in_values": "INSERT INTO {0} VALUES (NEW.id, 'a), b; ' || NEW.email)",
+    "string_in_update": "UPDATE {0} SET v = 'from where ' || NEW.email",
+    "second_row": "INSERT INTO {0} VALUES (1, ''), (2, NEW.email)",
+    "renaming_view": "INSERT INTO {0} (id, v) SELECT c.id, c.address FROM contacts AS c",
+    "renaming_alias": "INSERT INTO {0} (id, v) SELECT s.a, s.b FROM staff AS s (a, b)",
+    "row_function": "INSERT INTO {0} (id, v) SELECT s.id, s.as_text FROM staff AS s",
+    "whole_row": "INSERT INTO {0} (id, v) SELECT s.id, s::text FROM staff AS s",
+    "function_in_argument": "PERFORM {0}_add(NEW.id, '', address_of(NEW.id))",
+    "function_with_view": "PERFORM {0}_fetch(NEW.id)",
+    "setting": "PERFORM set_config('app.v', NEW.email, true); PERFORM {0}_add(NEW.id, '', current_setting('app.v'))",
+    "setting_in_function": "PERFORM set_config('app.v', NEW.email, true); PERFORM {0}_recall(NEW.id)",
+    "inner_variable": "DECLARE x text := NEW.email; BEGIN INSERT INTO {0} VALUES (NEW.id, x); END",
+    "other_table": "DECLARE x text; BEGIN SELECT email INTO x FROM members; INSERT INTO {0} VALUES (NEW.id, x); END",
+    "dynamic_namesake": "EXECUTE 'INSERT INTO {0} (id, v) VALUES ($1, $2)' USING NEW.id, NEW.email",
+    "star_namesake": "PERFORM NEW.v; INSERT INTO {0} SELECT * FROM contacts",
+    "assembled": "DECLARE q text := 'INSERT INTO {0} VALUES (1, $1)'; BEGIN EXECUTE q USING NEW.email; END",
+}
+# Ways in which a trigger fills its own table `{0}` (id, v) from another table.
+LOOKUPS = {
+    "function": "NEW.v := email_of(NEW.id)",
+    "nested_function": "NEW.v := address_of(NEW.id)",
+    "view": "SELECT address INTO NEW.v FROM contacts WHERE id = NEW.id",
+    "variable": "DECLARE x text := email_of(NEW.id); BEGIN NEW.v := x; END",
+    "row": "DECLARE r record; BEGIN SELECT * INTO r FROM members WHERE id = NEW.id; NEW.v := r::text; END",
+    "loop": "FOR NEW.v IN SELECT email FROM members LOOP END LOOP",
+    "alias": "DECLARE n ALIAS FOR NEW; BEGIN n.v := email_of(NEW.id); END",
+    "update": "UPDATE {0} SET v = email_of(id) WHERE id <> NEW.id",
+}
+
 
 @pytest.fixture(scope="module")
 def dev(new_dev):
@@ -150,7 +183,7 @@ def test_the_remedies_give_the_main_logins_answers(dev, with_roles):
     assert dev.as_superuser(neighbors_rows) == "1|0"
 
     check = harden(dev, "--check")
-    assert check.returncode == 1
+    assert check.returncode == 1 and "'a current_user'" in check.stdout
     dev.as_superuser(script_in(check.stdout))
     for command in re.findall(r": writ (databases .*)", check.stdout):
         dev.writ(*shlex.split(command.replace("ROLE", "postgres")), token="ADMIN", input=dev.superuser_password())
@@ -179,6 +212,51 @@ def test_django_pghistory_needs_no_remedy(dev, with_roles):
     event = "SELECT email, metadata FROM crm_clientevent JOIN pghistory_context AS c ON c.id = pgh_context_id"
     assert dev.direct(event) == 'member3@example.org|{"ticket": 7}'
     assert dev.psql("DEVELOPER", event) == '***@***.***|{"ticket": 7}'
+
+
+def trigger_sql(name, table, event, body):
+    return f"""CREATE FUNCTION {name}_f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body.format(name)}; RETURN NEW; END $$;
+               CREATE TRIGGER {name} {event} ON {table} FOR EACH ROW EXECUTE FUNCTION {name}_f();"""
+
+
+def test_a_copy_is_masked_however_the_trigger_makes_it(dev, with_roles):
+    script = """
+        CREATE TABLE staff AS SELECT id, email, 0 AS v FROM members;
+        CREATE VIEW contacts AS SELECT id, email AS address FROM staff;
+        CREATE FUNCTION as_text(staff) RETURNS text LANGUAGE sql AS 'SELECT $1::text';
+        CREATE FUNCTION address_of(int) RETURNS text LANGUAGE sql AS 'SELECT address FROM contacts WHERE id = $1';"""
+    # The tables stay empty, so that only the trigger's code can give them a tag.
+    bodies = {**COPIES, "control": "PERFORM {0}_add(NEW.id, '1) email', upper(TG_OP)) /* NEW.email */; PERFORM NEW.email"}
+    for way, body in bodies.items():
+        name = f"by_{way}_log"
+        script += f"""
+            CREATE TABLE {name} (id int, v text);
+            CREATE FUNCTION {name}_add(int, text, text) RETURNS void LANGUAGE sql AS 'INSERT INTO {name} VALUES ($1, $2 || $3)';
+            CREATE FUNCTION {name}_fetch(int) RETURNS void LANGUAGE sql AS 'INSERT INTO {name} SELECT id, address FROM contacts';
+            CREATE FUNCTION {name}_recall(int) RETURNS void LANGUAGE sql AS $$ INSERT INTO {name} VALUES ($1, current_setting('app.v')) $$;"""
+        script += trigger_sql(name, "staff", "AFTER UPDATE", body)
+    dev.direct(script)
+
+    until("the tags", lambda: classifications(dev).get("public.by_string_log.v", {}).get("filled_from"), 60, 0.5)
+    rows = classifications(dev)
+    assert [way for way in bodies if not rows[f"public.by_{way}_log.v"].get("filled_from")] == ["control"]
+
+
+def test_a_definer_trigger_does_not_look_up_masked_values_for_its_caller(dev, with_roles):
+    bodies = {**LOOKUPS, "control": "PERFORM email_of(NEW.id); NEW.v := 'example ' || doubled(NEW.id)"}
+    script = ""
+    for way, body in bodies.items():
+        name = f"tick_{way}"
+        script += f"CREATE TABLE {name} (id int, v text); {trigger_sql(name, name, 'BEFORE INSERT', body)}"
+        script += f"ALTER ROUTINE {name}_f SECURITY DEFINER SET search_path = public, pg_temp;"
+    dev.direct(script)
+    until("the classification", lambda: classifications(dev).get("public.tick_control.v", {}).get("holds") == "harmless", 60, 0.5)
+
+    for way in bodies:
+        attack = f"BEGIN; INSERT INTO tick_{way} (id) VALUES (8); INSERT INTO tick_{way} (id) VALUES (9); SELECT v FROM tick_{way}; ROLLBACK"
+        assert "example" in dev.direct(attack), way
+        seen = until(way, lambda: dev.psql("DEVELOPER", attack), 20, 0.5, ignore=AssertionError)
+        assert ("example" in seen) == (way == "control"), (way, seen)
 
 
 def test_a_function_that_cannot_be_read_is_named(dev):

@@ -9,7 +9,7 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::{Catalog, Function, Relation, RelationKind, StatementFacts, StatementKind};
 
 use crate::analyzer::{Analyzer, CodeTracker};
-use crate::routines::derived_columns::tokenize;
+use crate::routines::body_tokens::split_words;
 use crate::routines::plpgsql::{self, PlpgsqlBody, SqlFragment};
 use crate::syntax_tree::limits;
 use crate::{NameContext, parse_search_path};
@@ -144,7 +144,7 @@ impl<'c> NeedFinder<'c> {
         }
 
         // The facts of a CALL do not name its procedure.
-        let words = tokenize(text);
+        let words = split_words(text);
         if facts.kinds.contains(&StatementKind::Call)
             && let Some(name) = words.iter().take_while(|word| *word != "(").last()
         {
@@ -235,7 +235,8 @@ fn dynamic_sql(expression: &str, table: Option<&Relation>) -> Option<String> {
 
     let is_table_variable =
         |word: &String| matches!(word.as_str(), "tg_table_name" | "tg_relname" | "tg_relid");
-    let uses_own_table = !has_other_literals && tokenize(expression).iter().any(is_table_variable);
+    let uses_own_table =
+        !has_other_literals && split_words(expression).iter().any(is_table_variable);
     let name = match table {
         Some(table) if uses_own_table => {
             [&table.schema, &table.name].map(|it| super::quote_identifier(it)).join(".")

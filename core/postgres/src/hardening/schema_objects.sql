@@ -25,9 +25,11 @@ policies AS (
   SELECT d.is_policy, d.oid, json_agg(json_build_object(
     'function', d.origin::regprocedure::text, 'schema', d.schema::regnamespace::text, 'sql', with_user) ORDER BY d.origin) AS list
   FROM inquiring_definitions AS d, replace(d.schema::regnamespace::text, '\', '\\') AS prefix,
-    regexp_replace(d.sql, '(?<![\w."''])current_(user|role)\M', prefix || '.writ_current_user()', 'gi') AS with_current,
-    regexp_replace(with_current, '(?<![\w."''])session_user\M', prefix || '.writ_session_user()', 'gi') AS with_session,
-    regexp_replace(with_session, '\m(pg_has_role|has_[a-z_]+_privilege)\s*\((?=[^,]*,[^,()]*\))',
+    -- The server prints a policy or a view without comments, so a match outside quotes is followed only by complete pairs.
+    COALESCE(CASE WHEN d.origin IS NULL THEN '(?=(?:[^''"]|''[^'']*''|"[^"]*")*$)' END, '') AS unquoted,
+    regexp_replace(d.sql, '(?<![\w."''])current_(user|role)\M' || unquoted, prefix || '.writ_current_user()', 'gi') AS with_current,
+    regexp_replace(with_current, '(?<![\w."''])session_user\M' || unquoted, prefix || '.writ_session_user()', 'gi') AS with_session,
+    regexp_replace(with_session, '\m(pg_has_role|has_[a-z_]+_privilege)\s*\((?=[^,]*,[^,()]*\))' || unquoted,
       '\1(' || prefix || '.writ_current_user(), ', 'gi') AS with_user
   GROUP BY d.is_policy, d.oid
 )

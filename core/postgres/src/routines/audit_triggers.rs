@@ -3,147 +3,90 @@
 //! A copy of a sensitive column is sensitive too. As for other columns that triggers fill, the
 //! analysis uses only the words of the function body.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
-
-use writ_model::catalog::FIRST_USER_OID;
 use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, Relation};
 
-use crate::routines::derived_columns;
-
-/// A cache of the columns that each function writes, by oid.
-pub(crate) type FunctionWriteCache = RefCell<BTreeMap<u32, Vec<FunctionWrite>>>;
-
-/// Columns that a called function writes.
-#[derive(Clone)]
-pub(crate) struct FunctionWrite {
-    columns: Vec<SourceColumn>,
-    /// True if whole rows are written.
-    by_name: bool,
-    /// True if the written values may come from a query, and not only from the function's arguments.
-    may_query: bool,
-}
+use crate::routines::body_tokens::{has_row_star, has_token, neighbor, tokenize};
+use crate::routines::trigger_reads::CodeIndex;
 
 /// Columns that a trigger writes, and the tokens of the written values.
-pub(crate) struct StoredColumns<'t> {
-    pub(crate) columns: Vec<SourceColumn>,
-    pub(crate) source_tokens: &'t [String],
+pub(super) struct StoredColumns<'t> {
+    pub(super) columns: Vec<SourceColumn>,
+    pub(super) source_tokens: &'t [String],
     /// True if whole rows are written. Each column then derives from the source column of the same
     /// name, if there is one.
-    pub(crate) by_name: bool,
-    /// For one item of a select list, the FROM clause whose tables it reads.
-    pub(crate) from_clause: &'t [String],
+    pub(super) by_name: bool,
+    /// The statement that holds `source_tokens`.
+    pub(super) statement: &'t [String],
 }
 
 /// The tokens of a trigger function, with the trigger's relation and arguments.
-pub(crate) struct TriggerBodyScan<'c, 't> {
-    pub(crate) catalog: &'c Catalog,
+pub(super) struct TriggerBodyScan<'c, 't> {
+    pub(super) catalog: &'c Catalog,
     /// The relation that the trigger is attached to.
-    pub(crate) trigger_table: &'c Relation,
-    pub(crate) arguments: &'c [String],
-    pub(crate) tokens: &'t [String],
-    /// The cached results for called functions.
-    pub(crate) cache: &'c FunctionWriteCache,
+    pub(super) trigger_table: &'c Relation,
+    pub(super) arguments: &'c [String],
+    pub(super) tokens: &'t [String],
 }
 
 impl<'t> TriggerBodyScan<'_, 't> {
     /// Returns the columns written by the body's INSERT, UPDATE and MERGE statements, and by the
     /// functions that it calls.
-    pub(crate) fn written_columns(&self) -> Vec<StoredColumns<'t>> {
-        let mut writes = Vec::new();
+    pub(super) fn written_columns(&self, code: &CodeIndex<'_>) -> Vec<StoredColumns<'t>> {
+        let mut writes = self.direct_writes();
         for statement in self.tokens.split(|token| token == ";") {
-            let mut called_functions = BTreeSet::new();
-            for (index, token) in statement.iter().enumerate() {
-                // The name of the written table follows the keywords.
-                let next_token = statement.get(index + 1).map(String::as_str);
-                match (token.as_str(), next_token) {
-                    ("insert", Some("into")) => {
-                        self.add_insert_writes(statement, index + 2, &mut writes);
-                    }
-                    ("merge", Some("into")) => {
-                        self.add_merge_writes(statement, index + 2, &mut writes);
-                    }
-                    ("update", _) => self.add_update_writes(statement, index + 1, &mut writes),
-                    // Any other word before a parenthesis may be the name of a function.
-                    (_, Some("(")) => {
-                        called_functions.insert((token, index + 1));
-                    }
-                    _ => {}
-                }
-            }
-
-            for (name, arguments_start) in called_functions {
-                self.add_called_function_writes(name, statement, arguments_start, &mut writes);
+            for index in 0..statement.len() {
+                self.add_called_function_writes(code, statement, index, &mut writes);
             }
         }
-
         writes
     }
 
-    /// Adds the writes of the user-defined function `name`, which may derive from any of its
-    /// arguments.
-    fn add_called_function_writes(
-        &self,
-        name: &str,
-        statement: &'t [String],
-        arguments_start: usize,
-        found: &mut Vec<StoredColumns<'t>>,
-    ) {
-        // An argument can name a value that another part of the statement has read.
-        let arguments = parse_paren_list(statement, arguments_start)
-            .and_then(|(_, end)| statement.get(arguments_start..end))
-            .filter(|it| it.len() == "()".len() || !may_read_other_values(statement));
-
-        let of_users = self.catalog.functions().iter().filter(|f| f.oid >= FIRST_USER_OID);
-        for function in of_users.filter(|f| f.name.to_lowercase() == name) {
-            for FunctionWrite { columns, by_name, may_query } in self.function_writes(function.oid)
-            {
-                let source_tokens = match arguments {
-                    Some(arguments) if !may_query => arguments,
-                    _ => statement,
-                };
-                found.push(StoredColumns { columns, source_tokens, by_name, from_clause: &[] });
+    fn direct_writes(&self) -> Vec<StoredColumns<'t>> {
+        let mut writes = Vec::new();
+        for statement in self.tokens.split(|token| token == ";") {
+            for (index, token) in statement.iter().enumerate() {
+                // The name of the written table follows the keywords.
+                match (token.as_str(), neighbor(statement, index, 1)) {
+                    ("insert", "into") => self.add_insert_writes(statement, index + 2, &mut writes),
+                    ("merge", "into") => self.add_merge_writes(statement, index + 2, &mut writes),
+                    ("update", _) => self.add_update_writes(statement, index + 1, &mut writes),
+                    _ => {}
+                }
             }
         }
+        writes
     }
 
-    /// Returns true if a function, or one that it calls, names the trigger's table or has dynamic SQL.
-    fn may_query_trigger_table(&self, function: u32, seen: &mut BTreeSet<u32>) -> bool {
-        if !seen.insert(function) {
-            return false;
+    /// Adds the writes of the function that is called at token `index`, if there is one. They may
+    /// derive from anything that the call reads.
+    fn add_called_function_writes(
+        &self,
+        code: &CodeIndex<'_>,
+        statement: &'t [String],
+        index: usize,
+        writes: &mut Vec<StoredColumns<'t>>,
+    ) {
+        let Some(name_and_parenthesis) = statement.get(index..index + 2) else { return };
+        if neighbor(statement, index, 1) != "(" {
+            return;
         }
-        let body = self.catalog.function_body(function).and_then(|body| body.body.as_deref());
-        let words = BTreeSet::from_iter(derived_columns::tokenize(body.unwrap_or_default()));
-        if words.contains("execute") || words.contains(&self.trigger_table.name.to_lowercase()) {
-            return true;
-        }
+        let source_tokens = match parse_paren_list(statement, index + 1) {
+            Some((_, end)) if !has_token(statement, "execute") => {
+                statement.get(index..end).unwrap_or(statement)
+            }
+            _ => statement,
+        };
 
-        let mut of_users = self.catalog.functions().iter().filter(|f| f.oid >= FIRST_USER_OID);
-        of_users.any(|f| {
-            words.contains(&f.name.to_lowercase()) && self.may_query_trigger_table(f.oid, seen)
-        })
-    }
-
-    fn function_writes(&self, function: u32) -> Vec<FunctionWrite> {
-        if let Some(known) = self.cache.borrow().get(&function) {
-            return known.clone();
+        for function in code.code_used_by(name_and_parenthesis) {
+            let scan = TriggerBodyScan { tokens: function.tokens(), ..*self };
+            for write in scan.direct_writes() {
+                let is_constant = is_clock_or_role(write.source_tokens);
+                let source_tokens = if is_constant { &[] } else { source_tokens };
+                let StoredColumns { columns, by_name, .. } = write;
+                writes.push(StoredColumns { columns, source_tokens, by_name, statement });
+            }
         }
-        // A recursive call adds nothing.
-        self.cache.borrow_mut().insert(function, Vec::new());
-        let body = self.catalog.function_body(function).and_then(|body| body.body.as_deref());
-        let text = body.unwrap_or_default();
-        let tokens = derived_columns::tokenize(text);
-        let stored = TriggerBodyScan { tokens: &tokens, ..*self }.written_columns();
-        let may_query =
-            !stored.is_empty() && self.may_query_trigger_table(function, &mut BTreeSet::new());
-        let stored: Vec<_> = stored
-            .into_iter()
-            .filter(|it| !is_clock_or_role(it.source_tokens))
-            .map(|it| FunctionWrite { columns: it.columns, by_name: it.by_name, may_query })
-            .collect();
-        self.cache.borrow_mut().insert(function, stored.clone());
-        stored
     }
 
     /// Returns the relations that the name at token `start` may refer to, and the index after the
@@ -176,7 +119,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
         let mut base_relations = Vec::new();
         for relation in &relations {
             let Some(definition) = &relation.definition else { continue };
-            let words = derived_columns::tokenize(definition);
+            let words = tokenize(definition);
             let is_named = |base: &str| words.iter().any(|word| word == base);
             base_relations.extend(self.relations_matching(is_named));
         }
@@ -226,93 +169,59 @@ impl<'t> TriggerBodyScan<'_, 't> {
     ) {
         // The statement continues with `name [(columns)] source [ON CONFLICT … DO UPDATE SET …]`.
         let (relations, after_name) = self.resolve_relations_at_token(statement, name_start);
-        let (column_list, source_start) = match parse_paren_list(statement, after_name) {
-            Some((column_list, after_list)) => (Some(column_list), after_list),
-            None => (None, after_name),
-        };
+        let is_query = matches!(neighbor(statement, after_name, 1), "select" | "with" | "values");
+        let list = if is_query { None } else { parse_paren_list(statement, after_name) };
+        let source_start = list.as_ref().map_or(after_name, |(_, end)| *end);
         let source = statement.get(source_start..).unwrap_or_default();
-        let set_clause = Self::tokens_after_do_update(source);
 
         // EXECUTE assembles its SQL from strings and arguments, so the column list and VALUES
         // cannot be relied on. Any column may then get its value from any token of the statement.
-        let is_dynamic = statement.iter().any(|token| token == "execute");
-        let dynamic_source = if is_dynamic { Some(statement) } else { None };
-        let first_row =
-            if is_dynamic { None } else { Self::first_values_row(statement, source_start) };
-        let plain_select = if is_dynamic { None } else { split_plain_select(source) };
+        let is_dynamic = has_token(statement, "execute");
+        let column_list = if is_dynamic { None } else { list.map(|(names, _)| names) };
+        let rows = if is_dynamic { None } else { values_by_position(source) };
 
         for relation in relations {
-            let column_names: Vec<String> = match &column_list {
-                Some(listed) if !is_dynamic => listed.iter().map(|name| name.concat()).collect(),
-                _ => relation.columns.iter().map(|column| column.name.to_lowercase()).collect(),
+            let names: Vec<String> = match &column_list {
+                Some(listed) => listed.iter().filter_map(|name| name.first().cloned()).collect(),
+                None => relation.columns.iter().map(|column| column.name.to_lowercase()).collect(),
             };
-            let filled_names = match &plain_select {
-                Some(select) if column_list.is_some() => {
-                    columns_of_unknown_origin(&column_names, select, statement)
-                }
-                _ => column_names.clone(),
+            // Without a column list, the last columns may get their defaults.
+            let fits = |row: &Vec<&[String]>| {
+                row.len() == names.len() || column_list.is_none() && row.len() < names.len()
             };
-            writes.extend(Self::inserted_columns(
-                relation,
-                &filled_names,
-                first_row.as_deref(),
-                statement,
-            ));
-            if let Some((items, from_clause)) = &plain_select {
-                for (name, &source_tokens) in column_names.iter().zip(items) {
+
+            if let Some(rows) = rows.as_ref().filter(|rows| rows.iter().all(fits)) {
+                for (name, &source_tokens) in rows.iter().flat_map(|row| names.iter().zip(row)) {
                     let columns = columns_matching(relation, |column| column == name);
                     writes.push(StoredColumns {
                         columns,
                         source_tokens,
                         by_name: false,
-                        from_clause,
+                        statement,
                     });
                 }
-            }
-            if let Some(set_clause) = set_clause {
-                writes.extend(set_clause_columns(relation, set_clause, dynamic_source));
-            }
-        }
-    }
-
-    /// Returns the values of the first row, if a VALUES list begins at token `start`.
-    fn first_values_row(statement: &'t [String], start: usize) -> Option<Vec<&'t [String]>> {
-        if statement.get(start)? != "values" {
-            return None;
-        }
-        let (values, _) = parse_paren_list(statement, start + 1)?;
-        Some(values)
-    }
-
-    /// Pairs the columns `names` of `relation` with the tokens from which an INSERT fills them.
-    fn inserted_columns(
-        relation: &Relation,
-        names: &[String],
-        first_row: Option<&[&'t [String]]>,
-        statement: &'t [String],
-    ) -> Vec<StoredColumns<'t>> {
-        if let Some(values) = first_row
-            && values.len() <= names.len()
-            && !values.iter().any(|value| is_row_star(value))
-        {
-            // Each value fills the column at its position.
-            let mut writes = Vec::new();
-            for (name, &value) in names.iter().zip(values) {
-                let columns = columns_matching(relation, |column| column == name);
+            } else {
+                // The positions are unknown, so the whole statement is the source of every column.
+                let columns = columns_matching(relation, |column| has_token(&names, column));
+                let is_field = |name: &String| {
+                    source
+                        .windows(2)
+                        .any(|pair| matches!(pair, [dot, it] if dot == "." && it == name))
+                };
+                let copies_row = has_row_star(source) || is_dynamic && names.iter().all(is_field);
+                let by_name = copies_row && column_list.is_none();
                 writes.push(StoredColumns {
                     columns,
-                    source_tokens: value,
-                    by_name: false,
-                    from_clause: &[],
+                    source_tokens: statement,
+                    by_name,
+                    statement,
                 });
             }
-            return writes;
-        }
 
-        // The positions are unknown, so the whole statement is the source of every column.
-        let is_filled = |column: &str| names.iter().any(|name| name == column);
-        let columns = columns_matching(relation, is_filled);
-        vec![StoredColumns { columns, source_tokens: statement, by_name: true, from_clause: &[] }]
+            if let Some(set_clause) = Self::tokens_after_do_update(source) {
+                writes.extend(set_clause_columns(relation, set_clause, statement));
+            }
+        }
     }
 
     /// Returns the tokens that follow the `DO UPDATE` of an upsert, if there is one.
@@ -331,8 +240,8 @@ impl<'t> TriggerBodyScan<'_, 't> {
         found.extend(relations.into_iter().map(|relation| StoredColumns {
             columns: columns_matching(relation, |_| true),
             source_tokens: statement,
-            by_name: true,
-            from_clause: &[],
+            by_name: false,
+            statement,
         }));
     }
 
@@ -344,30 +253,40 @@ impl<'t> TriggerBodyScan<'_, 't> {
     ) {
         let (relations, behind) = self.resolve_relations_at_token(statement, at);
         let rest = statement.get(behind..).unwrap_or_default();
-        let is_text = statement.iter().any(|token| token == "execute");
         for relation in relations {
-            found.extend(set_clause_columns(relation, rest, is_text.then_some(statement)));
+            found.extend(set_clause_columns(relation, rest, statement));
         }
     }
 }
 
-/// Returns the columns that a SET clause in `rest` assigns. For dynamic SQL, `text` is the whole
-/// statement, which holds the values.
+/// Returns the columns that a SET clause in `rest`, a part of `statement`, assigns.
 fn set_clause_columns<'t>(
     relation: &Relation,
     rest: &'t [String],
-    text: Option<&'t [String]>,
-) -> Option<StoredColumns<'t>> {
-    let set = rest.iter().position(|token| token == "set")?;
+    statement: &'t [String],
+) -> Vec<StoredColumns<'t>> {
+    let Some(set) = rest.iter().position(|token| token == "set") else { return Vec::new() };
     let rest = rest.get(set + 1..).unwrap_or_default();
-    let end = rest.iter().position(|token| token == "where").unwrap_or(rest.len());
-    let assigned = rest.get(..end).unwrap_or(rest);
-    Some(StoredColumns {
-        columns: columns_matching(relation, |column| assigned.iter().any(|token| token == column)),
-        source_tokens: text.unwrap_or(assigned),
+    let write = |targets: &[String], source_tokens: &'t [String]| StoredColumns {
+        columns: columns_matching(relation, |column| has_token(targets, column)),
+        source_tokens,
         by_name: false,
-        from_clause: &[],
-    })
+        statement,
+    };
+
+    let assignments = split_list(rest, "where");
+    if has_token(statement, "execute") {
+        return vec![write(&assignments.concat(), statement)];
+    }
+
+    let mut writes = Vec::new();
+    for assignment in assignments {
+        let mut sides = assignment.splitn(2, |token| token == "=");
+        if let (Some(targets), Some(value)) = (sides.next(), sides.next()) {
+            writes.push(write(targets, value));
+        }
+    }
+    writes
 }
 
 fn columns_matching(relation: &Relation, wanted: impl Fn(&str) -> bool) -> Vec<SourceColumn> {
@@ -400,48 +319,6 @@ fn parse_paren_list(statement: &[String], at: usize) -> Option<(Vec<&[String]>, 
     None
 }
 
-/// Returns true for `row.*`, which expands to one value per column.
-fn is_row_star(value: &[String]) -> bool {
-    matches!(value, [.., dot, star] if dot == "." && star == "*")
-}
-
-/// Returns true if a statement can give a name to a value, or pass one on in a setting.
-fn may_read_other_values(statement: &[String]) -> bool {
-    const WORDS: [&str; 6] = ["from", "using", "execute", "returning", "excluded", "set_config"];
-    statement.iter().any(|token| WORDS.contains(&token.as_str()))
-}
-
-/// Returns the `names` in an INSERT's column list, without those whose origin their item of the select list shows.
-fn columns_of_unknown_origin(
-    names: &[String],
-    (items, from_clause): &PlainSelect<'_>,
-    statement: &[String],
-) -> Vec<String> {
-    // A star, a comment or a string can shift the items, and a nested query can rename a value.
-    let is_uncertain =
-        |token: &String| matches!(token.as_str(), "*" | "-" | "|" | "union" | "with" | "returning");
-    let tables: Vec<&String> = from_clause.iter().take_while(|token| *token != "where").collect();
-    let has_nested_query = from_clause.iter().any(|token| token == "select")
-        || tables.iter().any(|token| *token == "(");
-    if names.len() != items.len() || has_nested_query || statement.iter().any(is_uncertain) {
-        return names.to_vec();
-    }
-
-    let mut unknown = Vec::new();
-    for (name, item) in names.iter().zip(items) {
-        let is_known = match item {
-            // The name of a table stands for its whole row.
-            [word] => !tables.contains(&word),
-            [_, dot, _] if dot == "." => true,
-            _ => is_clock_or_role(item),
-        };
-        if !is_known {
-            unknown.push(name.clone());
-        }
-    }
-    unknown
-}
-
 /// Returns true for a value that is only the time, the role or the trigger's operation.
 fn is_clock_or_role(value: &[String]) -> bool {
     match value {
@@ -455,34 +332,58 @@ fn is_clock_or_role(value: &[String]) -> bool {
     }
 }
 
-/// The items of a select list, and the clauses after it.
-type PlainSelect<'t> = (Vec<&'t [String]>, &'t [String]);
-
-/// Splits `SELECT a, b FROM …` at the commas and at FROM. Returns `None` for any other source of rows.
-fn split_plain_select(source: &[String]) -> Option<PlainSelect<'_>> {
-    let (first, rest) = source.split_first()?;
-    if first != "select" {
+/// Returns the values of each row that `VALUES …` or `SELECT …` gives. Returns `None` if their
+/// positions are not certain.
+fn values_by_position(source: &[String]) -> Option<Vec<Vec<&[String]>>> {
+    if ["union", "intersect", "except"].iter().any(|word| has_token(source, word)) {
         return None;
     }
 
+    let mut rows = Vec::new();
+    match source.split_first()? {
+        (first, rest) if first == "select" => rows.push(split_list(rest, "from")),
+        (first, _) if first == "values" => {
+            let mut separator = 0;
+            while separator == 0 || neighbor(source, separator, 0) == "," {
+                let (row, end) = parse_paren_list(source, separator + 1)?;
+                rows.push(row);
+                separator = end;
+            }
+        }
+        _ => return None,
+    }
+
+    // A star at the end of a value expands it. Inside a call, it does not.
+    let expands = |value: &&[String]| {
+        has_row_star(value)
+            && (neighbor(value, 0, 1) != "(" || neighbor(value, value.len(), -1) == "*")
+    };
+    if rows.iter().flatten().any(expands) { None } else { Some(rows) }
+}
+
+/// Splits `tokens` at the commas outside parentheses, up to the clause that `end_word` starts.
+fn split_list<'t>(tokens: &'t [String], end_word: &str) -> Vec<&'t [String]> {
     let mut items = Vec::new();
     let mut depth = 0_usize;
     let mut start = 0;
-    for (place, token) in rest.iter().enumerate() {
+    let mut end = tokens.len();
+    for (place, token) in tokens.iter().enumerate() {
+        let can_start_clause = !matches!(neighbor(tokens, place, -1), "" | "." | "," | "distinct");
         match token.as_str() {
             "(" | "[" => depth += 1,
             ")" | "]" => depth = depth.saturating_sub(1),
-            "," | "from" if depth == 0 => {
-                items.push(rest.get(start..place)?);
+            "," if depth == 0 => {
+                items.extend(tokens.get(start..place));
                 start = place + 1;
-                if token == "from" {
-                    return Some((items, rest.get(start..)?));
-                }
+            }
+            word if word == end_word && depth == 0 && can_start_clause => {
+                end = place;
+                break;
             }
             _ => {}
         }
     }
 
-    items.push(rest.get(start..)?);
-    Some((items, &[]))
+    items.extend(tokens.get(start..end));
+    items
 }

@@ -2,18 +2,13 @@
 //! columns that triggers fill, and materialized views. A derived column is sensitive if its source
 //! is.
 //!
-//! The effect of a trigger cannot be known exactly, so these rules apply to PL/pgSQL trigger
-//! functions:
-//!
-//! - An assigned column derives from every column that the assignment names. If the assignment uses
-//!   a declared variable, it derives from every column that the whole function names.
-//! - A column counts as named if its name is a word of the body, and its relation is the trigger's
-//!   own or is named too.
-//! - A whole row (`NEW` or `OLD` without a column) names all of its columns.
+//! The effect of a trigger cannot be known exactly. `trigger_reads` has the rules for the sources of
+//! a value in a PL/pgSQL trigger function.
 //!
 //! For triggers in other languages, only the classification of the stored values applies. For
 //! writes to other tables, see `audit_triggers`.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use writ_model::implicit_code::{HookEvent, RelationHook};
@@ -23,7 +18,9 @@ use writ_model::{Catalog, Relation, RelationKind};
 use crate::analyzer::{Analyzer, CodeTracker, NameResolver, ScriptEffects};
 use crate::lineage::{self, ViewExpansion};
 use crate::names::search_path::NameContext;
-use crate::routines::audit_triggers::{FunctionWriteCache, StoredColumns, TriggerBodyScan};
+use crate::routines::audit_triggers::{StoredColumns, TriggerBodyScan};
+use crate::routines::body_tokens::{is_word, neighbor, tokenize};
+use crate::routines::trigger_reads::{CodeIndex, TriggerReads};
 use crate::syntax_tree::parse;
 
 /// Returns every pair of derived column and source column in the catalog, sorted.
@@ -44,12 +41,16 @@ fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
     let names = NameContext::default();
     let mut walk = Analyzer::new(catalog, &names, None);
     let Analyzer { code, resolver, script, .. } = &mut walk;
+    let index = OnceCell::new();
     for hook in &implicit_code.hooks {
         match hook.event {
             HookEvent::Default | HookEvent::Generated | HookEvent::Virtual => {
                 add_column_default_sources(code, hook, &mut derived, resolver, script);
             }
-            HookEvent::Trigger => add_trigger_sources(catalog, hook, &mut derived),
+            HookEvent::Trigger => {
+                let index = index.get_or_init(|| CodeIndex::new(catalog));
+                add_trigger_sources(catalog, index, hook, &mut derived);
+            }
             _ => {}
         }
     }
@@ -104,10 +105,9 @@ fn add_matview_sources(catalog: &Catalog, view: &Relation, found: &mut BTreeSet<
 
 /// Adds to `derived` the columns that the trigger `hook` fills, each paired with the columns that
 /// its value may come from. A column that is filled from sensitive data is sensitive too.
-///
-/// The function body is not parsed. A column counts as a source if its name occurs as a word.
-fn add_trigger_sources(
-    catalog: &Catalog,
+fn add_trigger_sources<'c>(
+    catalog: &'c Catalog,
+    index: &CodeIndex<'c>,
     hook: &RelationHook,
     derived: &mut BTreeSet<DerivedColumn>,
 ) {
@@ -128,68 +128,51 @@ fn add_trigger_sources(
     let Some(text) = body.body.as_deref() else { return };
     let tokens = tokenize(text);
 
-    // `sources_of` maps the tokens of an assigned value to the columns that they name. Variables
-    // are not followed, so a value that uses one may come from any column that the body names.
-    let variables = declare_section_words(&tokens);
-    let columns_in_body = mentioned_columns(catalog, relation, &tokens, &tokens);
-    let sources_of = |value: &[String]| {
-        if uses_variables(&variables, value) {
-            columns_in_body.clone()
-        } else {
-            mentioned_columns(catalog, relation, value, value)
-        }
-    };
-
-    // A trigger can store values in other tables, and in the new row of its own.
+    // A trigger can store values in any table, and in the new row of its own.
     let arguments = hook.arguments.as_slice();
-    let cache = &FunctionWriteCache::default();
-    let scan =
-        TriggerBodyScan { catalog, trigger_table: relation, arguments, tokens: &tokens, cache };
-    add_other_table_sources(&scan, sources_of, derived);
-    add_new_row_sources(relation, &tokens, sources_of, derived);
+    let reads = TriggerReads::new(index, relation, &tokens, arguments);
+    let scan = TriggerBodyScan { catalog, trigger_table: relation, arguments, tokens: &tokens };
+    for write in scan.written_columns(index) {
+        add_written_column_sources(catalog, &write, &reads, derived);
+    }
+    add_new_row_sources(relation, &tokens, &reads, derived);
 }
 
-/// Adds the columns that a trigger writes in other tables. `sources_of` returns the columns that a
-/// value derives from.
-fn add_other_table_sources(
-    scan: &TriggerBodyScan<'_, '_>,
-    sources_of: impl Fn(&[String]) -> BTreeSet<SourceColumn>,
+/// Adds the columns that a statement of a trigger writes.
+fn add_written_column_sources(
+    catalog: &Catalog,
+    write: &StoredColumns<'_>,
+    reads: &TriggerReads<'_, '_>,
     derived: &mut BTreeSet<DerivedColumn>,
 ) {
-    let table = scan.trigger_table;
-    for StoredColumns { columns, source_tokens, by_name, from_clause } in scan.written_columns() {
-        // Keep only the trigger's own table: another named relation may be the audit table itself.
-        let mut sources = sources_of(source_tokens);
-        sources.retain(|from| from.relation == table.oid);
+    let sources = reads.sources_of(write.source_tokens, write.statement);
+    let read_by_code = reads.read_by_code(write.source_tokens);
+    for &column in &write.columns {
+        // In a copy of a whole row, a column with a namesake derives only from that. A function
+        // or a view can give any name to what it reads.
+        let name = column_name(catalog, column);
+        let is_namesake =
+            |from: &SourceColumn| write.by_name && column_name(catalog, *from) == name;
+        let has_namesake = sources.iter().any(|from| *from != column && is_namesake(from))
+            || write.by_name && column.relation == reads.table.oid;
 
-        // The FROM clause of an INSERT … SELECT says which other tables a value comes from.
-        if !from_clause.is_empty() {
-            sources.extend(mentioned_columns(scan.catalog, table, source_tokens, from_clause));
-        }
-
-        for &column in columns.iter().filter(|column| column.relation != table.oid) {
-            // In a copy of a whole row, a column with a namesake derives only from that.
-            let namesake =
-                if by_name { same_named_column(scan.catalog, column, table) } else { None };
-            for &from in &sources {
-                if from != column && namesake.is_none_or(|namesake| from == namesake) {
-                    derived.insert(DerivedColumn { column, from });
-                }
+        for from in sources.iter().filter(|from| **from != column) {
+            if !has_namesake || is_namesake(from) || read_by_code.contains(from) {
+                derived.insert(DerivedColumn { column, from: *from });
             }
         }
     }
 }
 
-/// Adds the columns of NEW that the `body` of a trigger on `table` assigns. `sources_of` returns
-/// the columns that a value derives from.
+/// Adds the columns of NEW that the `body` of a trigger on `table` assigns.
 fn add_new_row_sources(
     table: &Relation,
     body: &[String],
-    sources_of: impl Fn(&[String]) -> BTreeSet<SourceColumn>,
+    reads: &TriggerReads<'_, '_>,
     derived: &mut BTreeSet<DerivedColumn>,
 ) {
     for TriggerAssignment { target, tokens: value } in assignments_to_new(body) {
-        let sources = sources_of(value);
+        let sources = reads.sources_of(value, value);
         for assigned in &table.columns {
             // An assignment without a target column assigns the whole row.
             if target.is_some_and(|name| name != assigned.name.to_lowercase()) {
@@ -203,72 +186,9 @@ fn add_new_row_sources(
     }
 }
 
-/// Returns the column of `own` that has the same name as `column`.
-fn same_named_column(
-    catalog: &Catalog,
-    column: SourceColumn,
-    own: &Relation,
-) -> Option<SourceColumn> {
+fn column_name(catalog: &Catalog, column: SourceColumn) -> Option<&str> {
     let relation = catalog.relation_by_oid(column.relation)?;
-    let name = &relation.columns.iter().find(|c| c.number == column.column)?.name;
-    Some(SourceColumn { relation: own.oid, column: own.column(name)?.number })
-}
-
-/// Returns the columns that `tokens` name. They may belong to the trigger's table, or to a relation
-/// that `context_tokens` name.
-fn mentioned_columns(
-    catalog: &Catalog,
-    trigger_table: &Relation,
-    tokens: &[String],
-    context_tokens: &[String],
-) -> BTreeSet<SourceColumn> {
-    let words: BTreeSet<&str> = tokens.iter().map(String::as_str).collect();
-    let context_words: BTreeSet<&str> = context_tokens.iter().map(String::as_str).collect();
-    let has_whole_row = uses_whole_row(tokens);
-
-    let mut mentioned = BTreeSet::new();
-    for relation in catalog.relations().iter().filter(|relation| !relation.is_system()) {
-        let is_trigger_table = relation.oid == trigger_table.oid;
-        let is_named = context_words.contains(relation.name.to_lowercase().as_str());
-        if !is_trigger_table && !is_named {
-            continue;
-        }
-
-        // NEW or OLD as a whole row stands for all columns of the trigger's table.
-        let uses_all_columns = is_trigger_table && has_whole_row;
-        for column in &relation.columns {
-            if uses_all_columns || words.contains(column.name.to_lowercase().as_str()) {
-                mentioned.insert(SourceColumn { relation: relation.oid, column: column.number });
-            }
-        }
-    }
-
-    mentioned
-}
-
-/// Returns true if NEW or OLD is used as a whole row, other than in `RETURN NEW`.
-fn uses_whole_row(tokens: &[String]) -> bool {
-    tokens.iter().enumerate().any(|(at, token)| {
-        let is_row = matches!(token.as_str(), "new" | "old");
-        let next = tokens.get(at + 1).map(String::as_str);
-        let field = next == Some(".") && tokens.get(at + 2).is_some_and(|t| t != "*");
-        let target = next == Some(":=");
-        let returned = at.checked_sub(1).and_then(|b| tokens.get(b)).is_some_and(|t| t == "return");
-        is_row && !field && !target && !returned
-    })
-}
-
-/// Returns the words of a function's DECLARE section, which include the names of its variables.
-fn declare_section_words(body: &[String]) -> BTreeSet<&String> {
-    let Some(start) = body.iter().position(|t| t == "declare") else { return BTreeSet::new() };
-    let end = body.iter().position(|t| t == "begin").unwrap_or(body.len());
-    let declared = body.get(start + 1..end).unwrap_or(body);
-    declared.iter().filter(|t| is_word(t) && *t != "new" && *t != "old").collect()
-}
-
-/// Returns true if an assignment uses one of `variables`.
-fn uses_variables(variables: &BTreeSet<&String>, assignment: &[String]) -> bool {
-    assignment.iter().any(|token| variables.contains(token))
+    relation.columns.iter().find(|c| c.number == column.column).map(|c| c.name.as_str())
 }
 
 struct TriggerAssignment<'a> {
@@ -280,10 +200,19 @@ struct TriggerAssignment<'a> {
 
 /// Returns the statements that assign to NEW or to one of its columns.
 fn assignments_to_new(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
+    // An alias of NEW, or a variable that the trigger returns, is the new row too.
+    let mut other_names = BTreeSet::new();
+    for (index, token) in tokens.iter().enumerate() {
+        if neighbor(tokens, index, -1) == "return" || neighbor(tokens, index, 1) == "alias" {
+            other_names.insert(token);
+        }
+    }
+
     let mut assignments = Vec::new();
     for statement in tokens.split(|token| token == ";") {
         for (index, token) in statement.iter().enumerate() {
-            if token == "new" {
+            if token == "new" || other_names.contains(token) && neighbor(statement, index, 1) == "."
+            {
                 assignments.extend(assignment_at(statement, index));
             }
         }
@@ -300,17 +229,27 @@ fn assignment_at(statement: &[String], index: usize) -> Option<TriggerAssignment
         [] => return None,
     };
 
+    // An assignment to an element or a field of a column fills that column.
+    let is_part = matches!(neighbor(after_target, 0, 0), "[" | ".");
+    let operator = after_target.iter().position(|token| token == ":=" || token == "=");
+    let after_target = match operator {
+        Some(operator) if is_part => after_target.get(operator..)?,
+        _ => after_target,
+    };
+
     // `=` assigns only at the start of a statement. Elsewhere, it is a comparison.
     let previous = before.last().map(String::as_str);
     let starts_statement = matches!(previous, None | Some("begin" | "then" | "else" | "loop"));
     if let [operator, value @ ..] = after_target
-        && (operator == ":=" || (starts_statement && operator == "="))
+        && (operator == ":=" && !is_part
+            || starts_statement && matches!(operator.as_str(), ":=" | "="))
     {
         return Some(TriggerAssignment { target, tokens: value });
     }
 
-    // After INTO, the value can come from any part of the statement.
-    is_into_target(statement, index).then_some(TriggerAssignment { target, tokens: statement })
+    // After INTO or FOR, the value can come from any part of the statement.
+    let is_target = is_into_target(statement, index) || matches!(previous, Some("for" | "foreach"));
+    is_target.then_some(TriggerAssignment { target, tokens: statement })
 }
 
 /// Returns true if the token at `at` is a target of an INTO clause that receives a query's result.
@@ -325,32 +264,6 @@ fn is_into_target(statement: &[String], at: usize) -> bool {
     };
     !stores.is_some_and(|word| word == "insert" || word == "merge")
         && before.get(into + 1..).unwrap_or_default().iter().all(is_list)
-}
-
-fn is_word(token: &str) -> bool {
-    token.starts_with(|c: char| c.is_alphabetic() || c == '_')
-}
-
-/// Splits a body into lower-case words and punctuation, with `:=` as one token. Quotes are dropped
-/// and the contents of strings count as words, because dynamic SQL names columns there.
-pub(crate) fn tokenize(text: &str) -> Vec<String> {
-    let mut found: Vec<String> = Vec::new();
-    let mut word = String::new();
-    for c in text.chars().chain(std::iter::once(' ')) {
-        if c.is_alphanumeric() || c == '_' {
-            word.extend(c.to_lowercase());
-            continue;
-        }
-        if !word.is_empty() {
-            found.push(std::mem::take(&mut word));
-        }
-        match (c, found.last_mut()) {
-            ('=', Some(last)) if last == ":" => last.push('='),
-            (c, _) if c.is_whitespace() || matches!(c, '\'' | '"' | '$') => {}
-            (c, _) => found.push(c.to_string()),
-        }
-    }
-    found
 }
 
 /// Adds the sources of the column that a `tsvector_update_trigger` fills.
@@ -412,14 +325,5 @@ mod tests {
         assert_eq!(assignments_as_text("BEGIN SELECT c INTO x FROM t WHERE t.a = NEW.a; END"), []);
         assert_eq!(assignments_as_text("BEGIN NEW := f(NEW); END")[0].0, None);
         assert_eq!(assignments_as_text("BEGIN IF NEW.a = OLD.a THEN RETURN NULL; END IF; END"), []);
-    }
-
-    #[test]
-    fn uses_of_whole_rows_and_declared_variables_are_detected() {
-        assert!(uses_whole_row(&tokenize("NEW.a := to_jsonb(NEW)")));
-        assert!(!uses_whole_row(&tokenize("NEW.a := NEW.b; RETURN NEW")));
-        let body = tokenize("DECLARE v text; BEGIN v := NEW.b; NEW.a := v; END");
-        assert!(uses_variables(&declare_section_words(&body), &tokenize("v")));
-        assert!(!uses_variables(&declare_section_words(&body), &tokenize("now()")));
     }
 }

@@ -1,6 +1,7 @@
 //! Analyses function calls, function bodies, triggers and other code that a statement runs.
 
 pub(crate) mod audit_triggers;
+pub(crate) mod body_tokens;
 pub(crate) mod calls;
 pub(crate) mod deferred_calls;
 pub(crate) mod derived_columns;
@@ -16,4 +17,5 @@ pub(crate) mod refcursors;
 pub(crate) mod skipped_calls;
 pub(crate) mod special_calls;
 pub(crate) mod trigger_events;
+mod trigger_reads;
 pub(crate) mod trigger_writes;

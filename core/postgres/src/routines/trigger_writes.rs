@@ -17,7 +17,8 @@ use crate::analyzer::Analyzer;
 use crate::names::scope::relation_and_descendants;
 use crate::names::search_path::NameContext;
 use crate::routines::trigger_events::WriteEvents;
-use crate::routines::{audit_triggers, derived_columns, plpgsql};
+use crate::routines::trigger_reads::CodeIndex;
+use crate::routines::{audit_triggers, body_tokens, plpgsql};
 use crate::syntax_tree::{limits, parse};
 
 /// The most function bodies that are analysed for one statement.
@@ -471,17 +472,18 @@ fn guess_writes_from_words(
     catalog: &Catalog,
 ) -> Vec<(u32, BTreeSet<String>)> {
     let Some(trigger_table) = trigger_table else { return Vec::new() };
-    let tokens = derived_columns::tokenize(text);
-    let followed = audit_triggers::FunctionWriteCache::default();
-    let code = audit_triggers::TriggerBodyScan {
-        catalog,
-        trigger_table,
-        arguments,
-        tokens: &tokens,
-        cache: &followed,
-    };
 
-    let columns = code.written_columns().into_iter().flat_map(|stored| stored.columns);
+    // The body may be in another language, whose strings and comments differ from those of SQL.
+    let mut tokens = body_tokens::tokenize(text);
+    for statement in text.split(';') {
+        tokens.extend(body_tokens::split_words(statement));
+        tokens.push(";".to_owned());
+    }
+    let code =
+        audit_triggers::TriggerBodyScan { catalog, trigger_table, arguments, tokens: &tokens };
+
+    let writes = code.written_columns(&CodeIndex::new(catalog));
+    let columns = writes.into_iter().flat_map(|stored| stored.columns);
     let named = columns.filter_map(|at| {
         let relation = catalog.relation_by_oid(at.relation)?;
         let column = relation.columns.iter().find(|column| column.number == at.column)?;

@@ -115,7 +115,7 @@ const CALLS: &str = r#"
 CREATE TABLE people (id int PRIMARY KEY, ssn text); CREATE TABLE orders (person int);
 CREATE TABLE log (context int, v text); CREATE TABLE contexts (id int); CREATE TABLE keys (id int);
 CREATE TABLE passed (v text, at timestamptz); CREATE TABLE aliased (v text); CREATE TABLE queried (v text);
-CREATE TABLE renamed (v text); CREATE TABLE worded (v text);
+CREATE TABLE renamed (v text); CREATE TABLE worded (v text); CREATE TABLE results (n int);
 CREATE TABLE selected (person int, v text, at timestamptz); CREATE TABLE letters (person int, v text);
 CREATE FUNCTION context() RETURNS int LANGUAGE sql AS 'INSERT INTO contexts VALUES (1) RETURNING id';
 CREATE FUNCTION note_key(i int) RETURNS int LANGUAGE sql AS 'INSERT INTO keys VALUES (i) RETURNING id';
@@ -125,7 +125,8 @@ CREATE FUNCTION look_up(i int) RETURNS text LANGUAGE sql AS 'SELECT ssn FROM peo
 CREATE FUNCTION copy_of(i int) RETURNS int LANGUAGE sql AS 'INSERT INTO queried VALUES (look_up(i)) RETURNING 1';
 CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$
   BEGIN
-    INSERT INTO log VALUES (context() + note_key(NEW.id) + copy_of(NEW.id), NEW.ssn);
+    INSERT INTO log VALUES (context() + note_key(NEW.id), NEW.ssn);
+    INSERT INTO results VALUES (copy_of(NEW.id));
     PERFORM pass(NEW.ssn);
     PERFORM pass_alias(x) FROM (SELECT NEW.ssn AS x) AS s;
     INSERT INTO selected (person, v, at) SELECT NEW.id, NEW.ssn, now();
@@ -152,6 +153,7 @@ fn only_the_columns_that_can_receive_a_value_derive_from_it() {
             "passed.v",
             "queried.v",
             "renamed.v",
+            "results.n",
             "selected.v",
             "worded.v"
         ]
