@@ -7,6 +7,7 @@ import psycopg
 import pytest
 
 from approvals.helpers import wait_for_edge
+from masking.test_extended_roles import mask_rule
 from testkit.dev import until
 
 pytestmark = pytest.mark.timeout(240)
@@ -88,6 +89,36 @@ def test_citext_is_compared_as_postgresql_compares_it(dev, member):
         assert outcome(dev, sql) == dev.direct(sql), sql
     assert outcome(dev, "UPDATE members SET seats = 2 WHERE email = 'member7@example.com'") == "UPDATE 1"
     assert "example.com" not in outcome(dev, "SELECT email FROM members WHERE email = 'member7@example.com'")
+
+
+def test_a_selected_hash_finds_its_row_or_is_an_error(dev, member):
+    dev.direct("CREATE TABLE invitations AS SELECT id, email::text FROM customers WHERE id < 9")
+    dev.writ("databases", "classify", "shop", "public.invitations.email", "--set", "pii.email", "--ahead", token="ADMIN")
+    dev.apply_policy(mask_rule("hash", "pii.email", '== User::"dana"'))
+    try:
+        until("the hashes", lambda: len(outcome(dev, "SELECT email FROM invitations WHERE id = 7")) == 32)
+        hashed = outcome(dev, "SELECT email FROM invitations WHERE id = 7")
+        real = dev.direct("SELECT email FROM invitations WHERE id = 7")
+        find = "SELECT id FROM invitations WHERE "
+
+        # A decision that is cached for one kind of value must not be used for the other.
+        for condition in ("email = '%s'", "email IN ('%s')", "email = ANY ('{%s}')"):
+            values = [real, real + "x", real + "y", hashed, real]
+            assert outcome(dev, *(find + condition % it for it in values)).split() == ["7", "7", "7"], condition
+        assert "never equals a real value" in outcome(dev, find + f"email IN ('{real}', '{hashed}')")
+
+        with psycopg.connect(dev.url("DEVELOPER"), autocommit=True, prepare_threshold=0) as connection:
+            assert connection.execute(find + "email = %s", [real]).fetchall() == [(7,)]
+            assert connection.execute(find + "email = %s GROUP BY id, email", [real]).fetchall() == [(7,)]
+            for sql in (find + "email = %s", "DELETE FROM invitations WHERE email = %s"):
+                with pytest.raises(psycopg.errors.InsufficientPrivilege, match=r"(?s)is a hash.*lower\(email\)"):
+                    connection.execute(sql, [hashed])
+            assert connection.execute(find + "lower(email) = %s", [hashed]).fetchall() == [(7,)]
+        assert "select rows by other columns" in outcome(dev, f"DELETE FROM invitations WHERE email = '{hashed}'")
+        assert outcome(dev, f"DELETE FROM invitations WHERE email = '{real}'") == "DELETE 1"
+    finally:
+        dev.apply_policy("")
+        wait_for_edge(dev)
 
 
 def test_every_tried_value_is_charged(dev, member):

@@ -1,5 +1,7 @@
 """A statement on masked columns gives the right answer, a visible mask or an error (E10)."""
 
+import re
+
 import psycopg
 import pytest
 
@@ -23,6 +25,15 @@ EXACT = [
     "SELECT count(*) FROM (SELECT lower(email) FROM signups GROUP BY 1 HAVING count(*) > 1) repeated",
     "SELECT max(n) FROM (SELECT count(*) OVER (PARTITION BY email) n FROM signups) counted",
     "SELECT count(*) FILTER (WHERE email IS NULL), sum(CASE WHEN email IS NOT NULL THEN 1 ELSE 0 END) FROM signups",
+    "SELECT count(*) FROM customers WHERE (id, email) IN (SELECT id, email FROM signups)",
+    "SELECT count(*) FROM customers c, signups s WHERE (c.id, c.email) = (s.id, s.email)",
+    "WITH list (e) AS (SELECT email FROM signups) SELECT count(*) FROM customers JOIN list ON e = email",
+    "SELECT count(*) FROM customers, generate_series(1, 2) n WHERE email IN (SELECT email FROM signups)",
+    "SELECT count(*) FROM customers CROSS JOIN generate_series(1, 2) n JOIN signups USING (email)",
+    "SELECT count(*) FROM customers c JOIN signups s ON coalesce(c.email, '') = coalesce(s.email, '')",
+    "SELECT count(*) FROM customers c JOIN signups s ON CASE WHEN c.id > 3 THEN c.email END = s.email",
+    "SELECT count(*) FROM (SELECT email = lag(email, 1) OVER (ORDER BY id) AS again FROM signups) s WHERE again",
+    "SELECT count(*) FROM (SELECT email FROM signups UNION SELECT NULL::text) s WHERE email IS DISTINCT FROM NULL",
 ]
 
 WRONG = {
@@ -41,6 +52,18 @@ WRONG = {
     "SELECT count(*) FROM customers WHERE email = ANY ('{ann@example.com}')": "never equals a real value",
     "SELECT count(*) FROM customers WHERE email IN (VALUES ('ann@example.com'))": "never equals a real value",
     "SELECT count(*) FROM orders o WHERE NOT EXISTS (SELECT FROM customers c WHERE c.email = o.status::text)": "never equals a real value",
+    "SELECT id FROM customers JOIN (VALUES ('ann@example.com')) v (e) ON e = email": "never equals a real value",
+    "SELECT id FROM customers JOIN (VALUES ('ann@example.com')) v (email) USING (email)": "never equals a real value",
+    "SELECT id FROM customers JOIN unnest(ARRAY['ann@example.com']) v (e) ON e = email": "never equals a real value",
+    "SELECT e = email FROM customers, unnest(ARRAY['ann@example.com']) v (e)": "never equals a real value",
+    "WITH list (e) AS (SELECT 'ann@example.com') SELECT id FROM customers JOIN list ON e = email": "never equals a real value",
+    "SELECT id FROM customers WHERE email IN (SELECT unnest('{ann@example.com}'::text[]))": "never equals a real value",
+    "SELECT id FROM customers WHERE email IN (SELECT email FROM signups UNION ALL SELECT 'ann@example.com')": "never equals a real value",
+    "SELECT id FROM customers WHERE email = 'ann' || '@example.com'": "never equals a real value",
+    "SELECT id FROM customers WHERE (id, email) = (8, 'ann@example.com')": "never equals a real value",
+    "SELECT id FROM customers WHERE (id, email) IN ((8, 'ann@example.com'), (9, NULL))": "never equals a real value",
+    "SELECT 'ann@example.com' IN (SELECT email FROM customers)": "never equals a real value",
+    "SELECT email::text FROM customers INTERSECT SELECT 'ann@example.com'": "never equals a real value",
     "SELECT rank() OVER w FROM customers WINDOW w AS (ORDER BY email)": "this computation",
     "SELECT count(*) FROM customers, unnest(ARRAY[email]) e WHERE e LIKE 'a%'": "this computation",
     "SELECT count(*) FROM customers c JOIN short_signups s ON c.email = s.email": "never equal",
@@ -104,6 +127,53 @@ def test_a_bound_value_must_be_a_hash(dev, condition, wrap):
 
         with pytest.raises(psycopg.errors.InsufficientPrivilege, match="never equals the real value of"):
             analyst.execute(sql, [wrap(dev.direct("SELECT email FROM customers WHERE id = 7"))])
+
+
+@pytest.fixture
+def hashed_for_developer(dev):
+    use_policy(dev, mask_rule("hash", "pii.email", '== User::"dana"'))
+    yield
+    use_policy(dev, HASHED_EMAILS)
+
+
+def test_a_hash_is_not_compared_with_a_temporary_table_or_a_list_of_parameters(dev, hashed_for_developer):
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as developer:
+        developer.execute("CREATE TEMP TABLE wanted (id int, email text)")
+        for sql in ("SELECT c.id FROM customers c JOIN wanted w ON w.email = c.email",
+                    "SELECT c.id FROM customers c JOIN (SELECT * FROM wanted) w ON w.email = c.email",
+                    "SELECT count(*) FROM customers JOIN wanted USING (email)",
+                    "SELECT id, email FROM signups EXCEPT SELECT * FROM wanted"):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege, match="(?s)never equals a real value.*subquery"):
+                developer.execute(sql)
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="never equals a real value"):
+            developer.execute("SELECT id FROM customers WHERE email IN (SELECT unnest(%s::text[]))", [["ann@example.com"]])
+
+        assert developer.execute("SELECT email FROM (SELECT id FROM wanted) w JOIN customers USING (id)").fetchall() == []
+
+
+@pytest.mark.parametrize("column", ["birth_date", "email"])
+def test_a_mask_chooses_rows_only_if_the_result_shows_it(dev, column):
+    top = f"SELECT id FROM customers ORDER BY {column} DESC, id LIMIT 3"
+    for sql in (top, f"SELECT id FROM customers ORDER BY {column} OFFSET 3",
+                f"SELECT id FROM customers ORDER BY {column} FETCH FIRST 3 ROWS ONLY",
+                f"SELECT DISTINCT ON (id % 2) id FROM customers ORDER BY id % 2, {column} DESC",
+                f"SELECT id FROM (SELECT * FROM customers ORDER BY {column} LIMIT 3) top",
+                f"SELECT array_agg(id ORDER BY {column} DESC) FROM customers"):
+        assert re.search(rf"customers.{column} is \w+ for you.*wrong answer", outcome(dev, sql)), sql
+
+    for sql in (f"SELECT id FROM customers ORDER BY {column}", f"SELECT * FROM customers ORDER BY {column} LIMIT 3 OFFSET 3",
+                f"SELECT c.id, c.{column} AS shown FROM customers c ORDER BY c.{column} LIMIT 3",
+                f"SELECT id AS {column} FROM customers ORDER BY {column} LIMIT 3",
+                f"SELECT json_agg(c ORDER BY {column}) FROM customers c WHERE id < 3"):
+        assert "ERROR" not in outcome(dev, sql), sql
+
+    # Negative control: without the refusal, the answer is wrong.
+    use_policy(dev, HASHED_EMAILS + COMPUTES_ON_MASKS)
+    try:
+        found = outcome(dev, top)
+        assert len(found.split()) == 3 and found != dev.direct(top)
+    finally:
+        use_policy(dev, HASHED_EMAILS)
 
 
 def test_a_filter_that_cannot_match_real_values_is_an_error(dev):

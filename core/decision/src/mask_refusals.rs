@@ -53,11 +53,15 @@ pub fn computation_refusal(
         ),
         MaskMisuse::HashAndValue => (
             "is hashed for you, so it never equals a real value".to_owned(),
-            format!("compare it with another hash, or {access_hint}"),
+            format!("compare it with a hashed column, also of a subquery or WITH query but not of a temporary table, or directly with a hash that you have selected. Otherwise, {access_hint}"),
+        ),
+        MaskMisuse::HiddenOrder => (
+            "is masked for you, so sorting by it for LIMIT, OFFSET, DISTINCT ON or an aggregate would give a wrong answer".to_owned(),
+            format!("sort by another column, or {access_hint}"),
         ),
         MaskMisuse::HiddenKey => (
             "is masked for you except for its harmless keys, so this use of it would give a wrong answer".to_owned(),
-            format!("select the column to see those keys, and name one with a constant, as in {}->>'key'. Otherwise, {access_hint}", column.column),
+            format!("select the column to see those keys. Use only one of them, and write it in the statement, as in {}->>'key', not as a parameter. Otherwise, {access_hint}", column.column),
         ),
     };
 

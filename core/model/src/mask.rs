@@ -83,8 +83,10 @@ pub enum MaskMisuse {
     HashComputation,
     /// Hashes of different lengths or types are compared.
     HashLengths,
-    /// A hash is compared with a string that is no hash.
+    /// A hash is compared with a value that is not known to be a hash.
     HashAndValue,
+    /// A constant mask or a hash decides which rows come first, and the result does not show it.
+    HiddenOrder,
     /// The use of a document depends on more than its harmless keys.
     HiddenKey,
 }

@@ -158,6 +158,8 @@ pub struct RewriteOutcome {
     pub is_precaution: bool,
     /// The masked columns that the statement filters, joins, groups or aggregates. Its result is computed from their masks.
     pub mask_computations: Vec<MaskComputation>,
+    /// The parameters that it compares with hashed columns.
+    pub hash_parameters: Vec<HashParameter>,
     /// True if the statement is an EXPLAIN that asked for estimates, and the rewrite turned them off.
     pub costs_disabled: bool,
     /// The number of values that `Match` filters compare with real values.
@@ -714,9 +716,9 @@ impl Analysis {
                     masks,
                     matched_filters,
                 ),
-                false => Vec::new(),
+                false => Default::default(),
             };
-        let mut mask_computations = find_computations(&tree, &BTreeSet::new());
+        let mut computations = find_computations(&tree, &BTreeSet::new());
 
         // An analyzer that has masks rewrites the tree in place. It replaces each masked relation
         // with a subquery, which can omit the columns that the query does not use.
@@ -750,10 +752,11 @@ impl Analysis {
 
         // Only the rewrite shows which filters compare real values.
         if !rewriter.matched_filters.is_empty() {
-            mask_computations = find_computations(&parse::parse(text)?, &rewriter.matched_filters);
+            computations = find_computations(&parse::parse(text)?, &rewriter.matched_filters);
         }
         let outcome = self.print_rewrite(text, tree, rewriter, masks, needs)?;
-        Ok(Some(RewriteOutcome { mask_computations, ..outcome }))
+        let (mask_computations, hash_parameters) = computations;
+        Ok(Some(RewriteOutcome { mask_computations, hash_parameters, ..outcome }))
     }
 
     /// Turns `tree`, which `rewriter` made from `text`, into the SQL to run.

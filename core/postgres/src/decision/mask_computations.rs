@@ -36,6 +36,7 @@ pub(crate) fn computation_denial(
         MaskMisuse::HashComputation => "a computation on a hash",
         MaskMisuse::HashLengths => "a comparison of hashes that are never equal",
         MaskMisuse::HashAndValue => "a comparison of a hash with a real value",
+        MaskMisuse::HiddenOrder => "a choice of rows by the order of a mask",
         MaskMisuse::HiddenKey => "a use of the masked keys of a document",
     };
     facts.opaque.insert(OpaqueReason::Rewrite(format!("{column}: {what}")));

@@ -72,7 +72,7 @@ pub struct MaskingEffect {
     pub is_precaution: bool,
     /// The masked columns that it filters, joins, groups or aggregates, if there are any.
     pub computed_on: Option<Arc<[ColumnRef]>>,
-    /// The parameters whose values must be hashes, if there are any.
+    /// The parameters that are compared with hashed columns, if there are any.
     pub hash_parameters: Option<Arc<Vec<HashParameter>>>,
     /// True if the statement is an EXPLAIN whose estimates were turned off.
     pub costs_disabled: bool,
@@ -372,12 +372,8 @@ impl DecisionRequest<'_> {
         let computed_columns: Arc<[_]> =
             computations.map(|computation| computation.column.clone()).collect();
 
-        let mut hash_parameters = Vec::new();
-        for computation in &findings.mask_computations {
-            if !self.masks.may_compute_on_mask(&computation.column) {
-                hash_parameters.extend_from_slice(&computation.hash_parameters);
-            }
-        }
+        let mut hash_parameters = findings.hash_parameters.clone();
+        hash_parameters.retain(|parameter| !self.masks.may_compute_on_mask(&parameter.column));
 
         MaskingEffect {
             hash_parameters: (!hash_parameters.is_empty()).then(|| Arc::new(hash_parameters)),

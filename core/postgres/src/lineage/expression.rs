@@ -4,7 +4,7 @@
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::MaskKind;
 use writ_model::Relation;
-use writ_model::lineage::{SourceColumn, ValueLineage};
+use writ_model::lineage::{IndirectUse, SourceColumn, ValueLineage};
 
 use super::{
     COLUMNS_MAX, FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope,
@@ -279,7 +279,7 @@ impl<'a> LineagePass<'a> {
         self.trace_expr(last, scope, sum);
     }
 
-    fn trace_predicate_operand(
+    pub(super) fn trace_predicate_operand(
         &mut self,
         node: Option<&'a Node>,
         scope: &LineageScope<'a, '_>,
@@ -310,16 +310,7 @@ impl<'a> LineagePass<'a> {
         sum: &mut LineageAccumulator,
     ) {
         self.trace_optional_expr(link.testexpr.as_deref(), scope, sum);
-        self.trace_subquery_results(link, scope, sum);
-    }
 
-    /// Like [`Self::trace_subquery`], but without the expression that is tested.
-    pub(super) fn trace_subquery_results(
-        &mut self,
-        link: &'a pb::SubLink,
-        scope: &LineageScope<'a, '_>,
-        sum: &mut LineageAccumulator,
-    ) {
         let subselect = link.subselect.as_deref().and_then(|subselect| subselect.node.as_ref());
         let Some(NodeEnum::SelectStmt(query)) = subselect else {
             sum.unknown = true;
@@ -391,7 +382,7 @@ impl<'a> LineagePass<'a> {
     }
 
     /// Resolves a column reference, and adds its sources to `sum`.
-    fn trace_column(
+    pub(super) fn trace_column(
         &mut self,
         column: &pb::ColumnRef,
         scope: &LineageScope<'a, '_>,
@@ -454,11 +445,49 @@ impl<'a> LineagePass<'a> {
         level: &LineageScope<'a, '_>,
         sum: &mut LineageAccumulator,
     ) -> bool {
+        self.trace_column_of_items(level.items.iter().filter(|item| item.unqualified), name, sum)
+    }
+
+    /// Adds the column `name` of `items` to `sum`. Returns false if none is known to have that column.
+    fn trace_column_of_items<'i>(
+        &mut self,
+        items: impl Iterator<Item = &'i LineageFromItem<'a>>,
+        name: &str,
+        sum: &mut LineageAccumulator,
+    ) -> bool
+    where
+        'a: 'i,
+    {
         let mut has_column = false;
-        for item in level.items.iter().filter(|item| item.unqualified) {
-            has_column |= self.trace_from_item_column(item, name, sum);
+        let mut has_unknown_item = false;
+        for item in items {
+            if matches!(item.columns, FromItemColumns::Any) {
+                has_unknown_item = true;
+            } else {
+                has_column |= self.trace_from_item_column(item, name, sum);
+            }
         }
+
+        // A name that two items had would be ambiguous, so a hash stays a hash beside an unknown item.
+        sum.unknown |= has_unknown_item && !(has_column && self.checks_hashes);
         has_column
+    }
+
+    /// Records the column `name` that USING or NATURAL compares between the items of a join's two sides.
+    pub(super) fn trace_join_column(&mut self, sides: [&[LineageFromItem<'a>]; 2], name: &str) {
+        let mut both = LineageAccumulator::new();
+        let [left, right] = sides.map(|items| {
+            let mut column = LineageAccumulator::new();
+            let has_column = self.trace_column_of_items(items.iter(), name, &mut column);
+            column.unknown |= !has_column && self.checks_hashes;
+            both.aggregate |= column.aggregate;
+            column.into_lineage(false)
+        });
+
+        both.add(&left);
+        both.add(&right);
+        hashes::mark_if_never_equal(self, &left, &right, &mut both);
+        self.record_indirect_uses(IndirectUse::Join, both);
     }
 
     fn trace_whole_row(
@@ -488,7 +517,7 @@ impl<'a> LineagePass<'a> {
 
     /// Adds the column `name` of `item` to `sum`. Returns true if the item is known to have that
     /// column.
-    pub(super) fn trace_from_item_column(
+    fn trace_from_item_column(
         &mut self,
         item: &LineageFromItem<'a>,
         name: &str,

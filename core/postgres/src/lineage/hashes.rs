@@ -2,16 +2,19 @@
 //!
 //! Equal values have equal hashes, so equality, joins, grouping and counting are exact. In this pass, an exact test or
 //! count has no sources. Any other operation on a hash marks its result as computed, and only such results are reported.
+//!
+//! A hash may equal only a hash of the same form, NULL, or a constant or parameter that is checked. Every other value
+//! that does not come from a known column has the source [`OTHER_VALUE`], so only NULL has no source.
 
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::ColumnRef;
-use writ_model::lineage::SourceColumn;
+use writ_model::lineage::{Derivation, SourceColumn, ValueLineage};
 use writ_model::mask::MaskMisuse;
 
-use super::masked::find_masked_column;
-use super::{LineageAccumulator, LineagePass, LineageScope};
+use super::masked::{find_masked_column, may_match_source};
+use super::{LineageAccumulator, LineagePass, LineageScope, TracedColumn, ordering};
 use crate::mask_sql::mask_expressions::{HashForm, hash_form, is_text};
 use crate::syntax_tree::parse;
 
@@ -24,7 +27,13 @@ const HASH_PRESERVING_FUNCTIONS: &[&str] = &[
     "to_jsonb",
 ];
 
-/// A parameter that a statement compares with a hashed text column. A real value would match nothing.
+/// The functions whose second argument is a number of rows.
+const OFFSET_FUNCTIONS: &[&str] = &["lag", "lead", "nth_value"];
+
+/// The source of a value that is not known to be a hash, such as a constant. No relation has this oid.
+const OTHER_VALUE: SourceColumn = SourceColumn { relation: 0, column: 0 };
+
+/// A parameter that a statement compares with a hashed text column. A value of the wrong kind would match nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HashParameter {
     /// The hashed column.
@@ -33,12 +42,18 @@ pub struct HashParameter {
     pub number: usize,
     /// The length of the column's hashes, in characters.
     pub hash_length: usize,
+    /// True if a `Match` filter compares it with the column's real values, and not with their hashes.
+    pub is_matched: bool,
 }
 
 impl HashParameter {
-    /// Returns true if a bound value is a hash of this length, or an array of them in the text or the binary format.
+    /// Returns true if a bound value is of the kind that it is compared with. Hashes may be in a text or binary array.
     #[must_use]
     pub fn can_match(&self, value: &[u8]) -> bool {
+        if self.is_matched {
+            return !looks_like_hash(value, self.hash_length);
+        }
+
         // A binary array starts with its number of dimensions, and text cannot contain a zero byte.
         if !value.starts_with(&[0]) {
             return str::from_utf8(value).is_ok_and(|text| has_only_hashes(text, self.hash_length));
@@ -65,6 +80,13 @@ fn is_hash(text: &[u8], length: usize) -> bool {
     text.len() == length && text.iter().all(u8::is_ascii_hexdigit)
 }
 
+/// Returns true if `text` is more likely a hash of this length than a real value. Digits alone may be a phone number.
+pub(crate) fn looks_like_hash(text: &[u8], length: usize) -> bool {
+    is_hash(text, length)
+        && text.iter().any(u8::is_ascii_lowercase)
+        && !text.iter().any(u8::is_ascii_uppercase)
+}
+
 /// Returns true if `text` is a hash of this length, or an array literal of them.
 fn has_only_hashes(text: &str, length: usize) -> bool {
     match text.strip_prefix('{').and_then(|it| it.strip_suffix('}')) {
@@ -76,7 +98,7 @@ fn has_only_hashes(text: &str, length: usize) -> bool {
     }
 }
 
-/// Adds an operator, a call, a cast or a window to `sum`. Returns false for any other expression, which the usual rules cover.
+/// Adds an expression to `sum`. Returns false if the usual rules cover it.
 pub(super) fn trace_operation<'a>(
     pass: &mut LineagePass<'a>,
     expression: &'a NodeEnum,
@@ -84,6 +106,23 @@ pub(super) fn trace_operation<'a>(
     sum: &mut LineageAccumulator,
 ) -> bool {
     match expression {
+        NodeEnum::AConst(constant) if constant.isnull => {}
+        NodeEnum::AConst(_) | NodeEnum::ParamRef(_) | NodeEnum::SqlvalueFunction(_) => {
+            sum.sources.push(OTHER_VALUE)
+        }
+        NodeEnum::ColumnRef(reference) => {
+            let mut column = LineageAccumulator::new();
+            pass.trace_column(reference, scope, &mut column);
+            column.unknown |= column.sources.is_empty();
+            sum.is_transformed |= column.is_transformed;
+            add_unchanged(sum, column);
+        }
+        NodeEnum::CaseWhen(branch) => {
+            let mut condition = LineageAccumulator::new();
+            pass.trace_predicate_operand(branch.expr.as_deref(), scope, &mut condition);
+            add_exact(sum, condition);
+            pass.trace_optional_expr(branch.result.as_deref(), scope, sum);
+        }
         NodeEnum::AExpr(operator) => trace_operator(pass, operator, scope, sum),
         NodeEnum::SubLink(link) if link.testexpr.is_some() => {
             trace_subquery_test(pass, link, scope, sum)
@@ -105,11 +144,6 @@ fn trace_operator<'a>(
 ) {
     use pb::AExprKind as K;
 
-    let mut left = LineageAccumulator::new();
-    let mut right = LineageAccumulator::new();
-    pass.trace_optional_expr(operator.lexpr.as_deref(), scope, &mut left);
-    pass.trace_optional_expr(operator.rexpr.as_deref(), scope, &mut right);
-
     let compares = matches!(
         operator.kind(),
         K::AexprOp
@@ -120,14 +154,25 @@ fn trace_operator<'a>(
             | K::AexprNotDistinct
     );
     if !compares || !is_equality(&operator.name) {
-        add_computed(pass, sum, left);
-        return add_computed(pass, sum, right);
+        let mut operands = LineageAccumulator::new();
+        pass.trace_optional_expr(operator.lexpr.as_deref(), scope, &mut operands);
+        pass.trace_optional_expr(operator.rexpr.as_deref(), scope, &mut operands);
+        sum.sources.push(OTHER_VALUE);
+        return add_computed(pass, sum, operands);
     }
 
-    // A client may search for a hash that it has seen. A real value would match nothing.
-    mark_if_compared_with_real_value(pass, &mut left, operator.rexpr.as_deref());
-    mark_if_compared_with_real_value(pass, &mut right, operator.lexpr.as_deref());
-    add_equality(pass, sum, left, right);
+    let left = trace_fields(pass, operator.lexpr.as_deref(), scope);
+    let candidates = match operator.rexpr.as_deref() {
+        // A list of constants can be long, and is checked as one operand.
+        Some(node @ Node { node: Some(NodeEnum::List(list)) }) if find_literals(node).is_none() => {
+            Vec::from_iter(&list.items)
+        }
+        single => Vec::from_iter(single),
+    };
+    for candidate in candidates {
+        let right = trace_fields(pass, Some(candidate), scope);
+        add_equality(pass, sum, &left, &right);
+    }
 }
 
 /// Adds a test such as `x IN (SELECT …)` to `sum`.
@@ -137,18 +182,59 @@ fn trace_subquery_test<'a>(
     scope: &LineageScope<'a, '_>,
     sum: &mut LineageAccumulator,
 ) {
-    let mut tested = LineageAccumulator::new();
-    let mut results = LineageAccumulator::new();
-    pass.trace_optional_expr(link.testexpr.as_deref(), scope, &mut tested);
-    pass.trace_subquery_results(link, scope, &mut results);
+    let tested = trace_fields(pass, link.testexpr.as_deref(), scope);
+    let subquery = link.subselect.as_deref();
+    let columns = match subquery.and_then(|it| it.node.as_ref()) {
+        Some(NodeEnum::SelectStmt(query)) => pass.trace_select(query, Some(scope)),
+        _ => None,
+    };
+
+    // The constants of VALUES are checked only if it has one column.
+    let columns = columns.unwrap_or_default();
+    let literals = if columns.len() == 1 { subquery.and_then(find_literals) } else { None };
+    let mut results = Vec::new();
+    for column in columns {
+        results.push(Field { value: column.value, literals: literals.clone() });
+    }
 
     // IN has no operator.
     if link.oper_name.is_empty() || is_equality(&link.oper_name) {
-        mark_if_compared_with_real_value(pass, &mut tested, link.subselect.as_deref());
-        return add_equality(pass, sum, tested, results);
+        return add_equality(pass, sum, &tested, &results);
     }
-    add_computed(pass, sum, tested);
-    add_computed(pass, sum, results);
+    let mut operands = LineageAccumulator::new();
+    for field in tested.iter().chain(&results) {
+        operands.add(&field.value);
+    }
+    add_computed(pass, sum, operands);
+}
+
+/// An operand of an equality test, or one field of an operand that is a row.
+struct Field<'a> {
+    value: ValueLineage,
+    /// Its constants and parameters, if it consists of nothing else.
+    literals: Option<Vec<&'a Node>>,
+}
+
+/// Returns the fields of a row, or else the operand as the only field.
+fn trace_fields<'a>(
+    pass: &mut LineagePass<'a>,
+    operand: Option<&'a Node>,
+    scope: &LineageScope<'a, '_>,
+) -> Vec<Field<'a>> {
+    let nodes = match operand {
+        Some(Node { node: Some(NodeEnum::RowExpr(row)) }) => Vec::from_iter(&row.args),
+        single => Vec::from_iter(single),
+    };
+
+    let mut fields = Vec::new();
+    for node in nodes {
+        let mut traced = LineageAccumulator::new();
+        pass.trace_expr(node, scope, &mut traced);
+        let mut value = LineageAccumulator::new();
+        add_unchanged(&mut value, traced);
+        fields.push(Field { value: value.into_lineage(false), literals: find_literals(node) });
+    }
+    fields
 }
 
 /// Adds a cast to `sum`. A cast to a string type without a length keeps the hash.
@@ -168,6 +254,9 @@ fn trace_cast<'a>(
 
     let mut operand = LineageAccumulator::new();
     pass.trace_optional_expr(cast.arg.as_deref(), scope, &mut operand);
+    if !operand.sources.is_empty() {
+        sum.sources.push(OTHER_VALUE);
+    }
     add_computed(pass, sum, operand);
 }
 
@@ -180,16 +269,28 @@ fn trace_call<'a>(
 ) {
     let name = call.funcname.last().and_then(parse::as_string).unwrap_or_default();
     let mut inputs = LineageAccumulator::new();
-    pass.trace_exprs(&call.args, scope, &mut inputs);
+    for (position, argument) in call.args.iter().enumerate() {
+        if position == 1 && OFFSET_FUNCTIONS.contains(&name) {
+            let mut offset = LineageAccumulator::new();
+            pass.trace_expr(argument, scope, &mut offset);
+            add_computed(pass, sum, offset);
+        } else {
+            pass.trace_expr(argument, scope, &mut inputs);
+        }
+    }
     if call.agg_within_group {
         pass.trace_exprs(&call.agg_order, scope, &mut inputs);
+    } else {
+        ordering::trace_aggregate_order(pass, call, scope, &mut inputs);
     }
 
-    if name == "count" {
-        add_exact(sum, inputs);
-    } else if HASH_PRESERVING_FUNCTIONS.contains(&name.replacen("jsonb_", "json_", 1).as_str()) {
+    if HASH_PRESERVING_FUNCTIONS.contains(&name.replacen("jsonb_", "json_", 1).as_str()) {
         add_unchanged(sum, inputs);
+    } else if name == "count" {
+        sum.sources.push(OTHER_VALUE);
+        add_exact(sum, inputs);
     } else {
+        sum.sources.push(OTHER_VALUE);
         add_computed(pass, sum, inputs);
     }
 
@@ -218,24 +319,51 @@ fn trace_window<'a>(
     add_computed(pass, sum, order);
 }
 
-/// Marks columns that USING or a set operation compares as computed, if their hashes can never be equal.
-pub(super) fn mark_if_forms_differ(pass: &mut LineagePass<'_>, compared: &mut LineageAccumulator) {
-    let form_count = hash_forms(pass, compared).len();
-    let has_real_values =
-        compared.sources.iter().any(|source| find_masked_column(pass, *source).is_none());
-
-    if form_count > 1 {
-        mark_misused(pass, compared, MaskMisuse::HashLengths);
-    } else if form_count == 1 && has_real_values {
-        mark_misused(pass, compared, MaskMisuse::HashAndValue);
+/// Marks `both`, the sum of two values that are compared, as computed if a hash in one cannot equal the other.
+pub(super) fn mark_if_never_equal(
+    pass: &mut LineagePass<'_>,
+    left: &ValueLineage,
+    right: &ValueLineage,
+    both: &mut LineageAccumulator,
+) {
+    let is_null = |value: &ValueLineage| value.derivation == Derivation::Constant;
+    if !pass.checks_hashes || is_null(left) || is_null(right) {
+        return;
     }
+
+    // Both sides may have other values beside the same hashes, as two whole rows do.
+    let has_other_values = |value: &ValueLineage| {
+        value.derivation == Derivation::Unknown
+            || value.sources.iter().any(|source| find_masked_column(pass, *source).is_none())
+    };
+    let left_forms = hash_forms(pass, left);
+    let right_forms = hash_forms(pass, right);
+    let misuse = match (left_forms.is_empty(), right_forms.is_empty()) {
+        (true, true) => return,
+        (false, false) if left_forms != right_forms => MaskMisuse::HashLengths,
+        (false, false) if has_other_values(left) == has_other_values(right) => return,
+        _ => MaskMisuse::HashAndValue,
+    };
+    mark_misused(pass, both, misuse);
+}
+
+/// Gives both operands of a set operation the same number of columns. The `*` of a temporary table counts as one.
+pub(super) fn pad_columns(left: &mut Vec<TracedColumn>, right: &mut Vec<TracedColumn>) {
+    let count = left.len().max(right.len());
+    let unknown = TracedColumn { name: String::new(), value: unknown_value() };
+    left.resize(count, unknown.clone());
+    right.resize(count, unknown);
+}
+
+fn unknown_value() -> ValueLineage {
+    ValueLineage { derivation: Derivation::Unknown, sources: Vec::new() }
 }
 
 fn is_equality(operator_name: &[Node]) -> bool {
     matches!(operator_name.last().and_then(parse::as_string), Some("=" | "<>"))
 }
 
-fn hash_forms(pass: &LineagePass<'_>, value: &LineageAccumulator) -> BTreeSet<HashForm> {
+fn hash_forms(pass: &LineagePass<'_>, value: &ValueLineage) -> BTreeSet<HashForm> {
     let form_of = |source: &SourceColumn| {
         let (_, column, mask) = find_masked_column(pass, *source)?;
         hash_form(column, &mask)
@@ -243,76 +371,98 @@ fn hash_forms(pass: &LineagePass<'_>, value: &LineageAccumulator) -> BTreeSet<Ha
     value.sources.iter().filter_map(form_of).collect()
 }
 
-/// Marks a hashed `value` as computed if `other` has a string that is no such hash. Its parameters are noted, so that
-/// their values can be checked when they are bound.
+/// Marks `both` as computed if `value` is hashed and one of `literals` is a string that is no such hash. Parameters are
+/// noted, so that their values can be checked when they are bound.
 fn mark_if_compared_with_real_value(
     pass: &mut LineagePass<'_>,
-    value: &mut LineageAccumulator,
-    other: Option<&Node>,
+    value: &ValueLineage,
+    literals: &[&Node],
+    both: &mut LineageAccumulator,
 ) {
-    let forms = Vec::from_iter(hash_forms(pass, value));
-    let [HashForm::Text(length)] = forms.as_slice() else { return };
+    for source in &value.sources {
+        let Some((column, definition, mask)) = find_masked_column(pass, *source) else { continue };
+        let Some(HashForm::Text(hash_length)) = hash_form(definition, &mask) else { continue };
+        let is_matched = pass.is_in_matched_filter && may_match_source(pass, *source);
 
-    for operand in compared_values(other) {
-        if let Some(NodeEnum::ParamRef(parameter)) = &operand.node {
-            for source in &value.sources {
-                pass.hash_parameters
-                    .entry(*source)
-                    .or_default()
-                    .insert((parameter.number, *length));
+        for literal in literals {
+            if let Some(NodeEnum::ParamRef(parameter)) = &literal.node {
+                let number = usize::try_from(parameter.number).unwrap_or_default();
+                let column = column.clone();
+                pass.hash_parameters.push(HashParameter {
+                    column,
+                    number,
+                    hash_length,
+                    is_matched,
+                });
+            } else if let Some(text) = parse::string_constant(literal)
+                && !is_matched
+                && !has_only_hashes(text, hash_length)
+            {
+                mark_misused(pass, both, MaskMisuse::HashAndValue);
             }
-        } else if parse::string_constant(operand).is_some_and(|it| !has_only_hashes(it, *length)) {
-            mark_misused(pass, value, MaskMisuse::HashAndValue);
         }
     }
 }
 
-/// Returns the values of an operand, also those in a list, an array, `VALUES` or a call such as `lower`.
-fn compared_values(operand: Option<&Node>) -> Vec<&Node> {
-    let mut values = Vec::new();
-    let mut pending = Vec::from_iter(operand);
+/// Returns the constants and parameters of an operand, also those in an array, `VALUES`, a cast or `lower`. Returns
+/// `None` if it has anything else.
+fn find_literals(operand: &Node) -> Option<Vec<&Node>> {
+    let mut literals = Vec::new();
+    let mut pending = vec![operand];
 
     while let Some(node) = pending.pop() {
-        match &node.node {
-            Some(NodeEnum::List(list)) => pending.extend(&list.items),
-            Some(NodeEnum::AArrayExpr(array)) => pending.extend(&array.elements),
-            Some(NodeEnum::SelectStmt(select)) => pending.extend(&select.values_lists),
-            Some(NodeEnum::FuncCall(call)) if call.args.len() == 1 => pending.extend(&call.args),
-            Some(NodeEnum::TypeCast(cast)) => pending.extend(cast.arg.as_deref()),
-            _ => values.push(node),
+        match node.node.as_ref()? {
+            NodeEnum::AConst(_) | NodeEnum::ParamRef(_) => literals.push(node),
+            NodeEnum::List(list) => pending.extend(&list.items),
+            NodeEnum::AArrayExpr(array) => pending.extend(&array.elements),
+            NodeEnum::TypeCast(cast) => pending.extend(cast.arg.as_deref()),
+            NodeEnum::SelectStmt(select) if !select.values_lists.is_empty() => {
+                pending.extend(&select.values_lists)
+            }
+            NodeEnum::FuncCall(call)
+                if call.funcname.last().and_then(parse::as_string) == Some("lower") =>
+            {
+                pending.extend(&call.args)
+            }
+            _ => return None,
         }
     }
-    values
+    Some(literals)
 }
 
-/// Adds the operands of an equality test. Hashes can equal only hashes of the same form.
+/// Adds an equality test, field by field. A field without a counterpart is compared with an unknown value.
 fn add_equality(
     pass: &mut LineagePass<'_>,
     sum: &mut LineageAccumulator,
-    mut left: LineageAccumulator,
-    mut right: LineageAccumulator,
+    left_fields: &[Field<'_>],
+    right_fields: &[Field<'_>],
 ) {
-    let left_forms = hash_forms(pass, &left);
-    let right_forms = hash_forms(pass, &right);
-    match (left_forms.is_empty(), right_forms.is_empty()) {
-        (false, false) if left_forms != right_forms => {
-            mark_misused(pass, &mut left, MaskMisuse::HashLengths)
-        }
-        (false, true) if !right.sources.is_empty() => {
-            mark_misused(pass, &mut left, MaskMisuse::HashAndValue)
-        }
-        (true, false) if !left.sources.is_empty() => {
-            mark_misused(pass, &mut right, MaskMisuse::HashAndValue)
-        }
-        _ => {}
-    }
+    let unknown = Field { value: unknown_value(), literals: None };
+    for position in 0..left_fields.len().max(right_fields.len()) {
+        let left = left_fields.get(position).unwrap_or(&unknown);
+        let right = right_fields.get(position).unwrap_or(&unknown);
+        let mut both = LineageAccumulator::new();
+        pass.add_sources(&mut both, &left.value);
+        pass.add_sources(&mut both, &right.value);
 
-    add_exact(sum, left);
-    add_exact(sum, right);
+        // A client may search for a hash that it has seen. A real value would match nothing.
+        match (&left.literals, &right.literals) {
+            (_, Some(literals)) => {
+                mark_if_compared_with_real_value(pass, &left.value, literals, &mut both)
+            }
+            (Some(literals), None) => {
+                mark_if_compared_with_real_value(pass, &right.value, literals, &mut both)
+            }
+            (None, None) => mark_if_never_equal(pass, &left.value, &right.value, &mut both),
+        }
+        add_exact(sum, both);
+    }
 }
 
 /// Marks `value` as computed, and notes the reason for the message, unless it is already computed.
 fn mark_misused(pass: &mut LineagePass<'_>, value: &mut LineageAccumulator, misuse: MaskMisuse) {
+    // An unknown part would hide the mark.
+    value.unknown = false;
     if !value.aggregate {
         value.aggregate = true;
         pass.hash_misuses.extend(value.sources.iter().map(|source| (*source, misuse)));
@@ -337,8 +487,9 @@ fn add_computed(
     add_unchanged(sum, input);
 }
 
-/// Adds an input without its unknown parts, which would hide that the result is computed.
+/// Adds an input with [`OTHER_VALUE`] in place of its unknown parts, which would hide that the result is computed.
 fn add_unchanged(sum: &mut LineageAccumulator, input: LineageAccumulator) {
+    sum.sources.extend(input.unknown.then_some(OTHER_VALUE));
     sum.aggregate |= input.aggregate;
     sum.sources.extend(input.sources);
 }

@@ -15,7 +15,7 @@ use super::hashes::HashParameter;
 use super::helpers::is_column;
 use super::{
     LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn, ViewExpansion,
-    documents,
+    documents, ordering,
 };
 use crate::mask_sql::{mask, mask_expressions};
 use crate::names::search_path::NameContext;
@@ -46,11 +46,10 @@ pub struct MaskComputation {
     pub mask: ColumnMask,
     /// The reason that the result is wrong, or `None` if it is the result for the masks, such as a count by year.
     pub misuse: Option<MaskMisuse>,
-    /// The parameters that are compared with its hash.
-    pub hash_parameters: Vec<HashParameter>,
 }
 
-/// Returns the masked columns of user tables that the statements compute with, also through views.
+/// Returns the masked columns of user tables that the statements compute with, also through views, and the
+/// parameters that they compare with hashed columns.
 ///
 /// The client's query sees a mask in place of such a column's real value. A result such as
 /// `avg(salary)` is then wrong, but looks like a real answer.
@@ -61,23 +60,24 @@ pub(crate) fn find_computations_on_masks(
     names: &NameContext,
     masks: &ColumnMasks,
     matched_filters: &BTreeSet<i32>,
-) -> Vec<MaskComputation> {
+) -> (Vec<MaskComputation>, Vec<HashParameter>) {
     let mut pass = LineagePass::new(catalog, names, ViewExpansion::Views);
     pass.masks = Some(masks);
     pass.matched_filters = Some(matched_filters);
-    let mut computed_columns = trace_computed_columns(&mut pass, tree);
+    let (mut computed_columns, hidden_keys) = trace_computed_columns(&mut pass, tree);
 
     // Some computations on a hash are exact. A second pass finds the others.
     let mut hash_pass = LineagePass::new(catalog, names, ViewExpansion::Views);
     hash_pass.masks = Some(masks);
     hash_pass.matched_filters = Some(matched_filters);
     hash_pass.checks_hashes = true;
-    let misused_hashes = if reads_hash(facts, masks) {
+    let (misused_hashes, _) = if reads_hash(facts, masks) {
         trace_computed_columns(&mut hash_pass, tree)
     } else {
-        BTreeSet::new()
+        Default::default()
     };
     computed_columns.extend(&misused_hashes);
+    computed_columns.extend(&hidden_keys);
 
     // The sets also hold unmasked columns that were used beside masked ones. Those are skipped.
     let mut computations = Vec::new();
@@ -89,20 +89,16 @@ pub(crate) fn find_computations_on_masks(
             Some(
                 hash_pass.hash_misuses.get(&source).copied().unwrap_or(MaskMisuse::HashComputation),
             )
+        } else if hidden_keys.contains(&source) {
+            Some(MaskMisuse::HiddenOrder)
         } else if matches!(mask.kind, MaskKind::HarmlessKeys { .. }) {
             Some(MaskMisuse::HiddenKey)
         } else {
             mask_expressions::is_constant(&mask).then(|| MaskMisuse::of_constant(&mask))
         };
-
-        let mut hash_parameters = Vec::new();
-        for (number, hash_length) in hash_pass.hash_parameters.remove(&source).unwrap_or_default() {
-            let number = usize::try_from(number).unwrap_or_default();
-            hash_parameters.push(HashParameter { column: column.clone(), number, hash_length });
-        }
-        computations.push(MaskComputation { column, mask, misuse, hash_parameters });
+        computations.push(MaskComputation { column, mask, misuse });
     }
-    computations
+    (computations, hash_pass.hash_parameters)
 }
 
 /// Returns true if a relation that the statement reads has a hashed column.
@@ -112,23 +108,30 @@ fn reads_hash(facts: &StatementFacts, masks: &ColumnMasks) -> bool {
     of_relations.flat_map(|it| it.values()).any(|mask| matches!(mask.kind, MaskKind::Hash { .. }))
 }
 
-/// Runs a pass that has masks, and returns the columns that the statements compute with.
+/// Runs a pass that has masks, and returns the columns that the statements compute with, and the masked sort keys that
+/// choose rows but are not in the result.
 fn trace_computed_columns<'a>(
     pass: &mut LineagePass<'a>,
     tree: &'a pb::ParseResult,
-) -> BTreeSet<SourceColumn> {
+) -> (BTreeSet<SourceColumn>, BTreeSet<SourceColumn>) {
     // With `masks` set, the pass gives the derivation `Aggregate` to each returned or stored value
     // that is computed from a mask, even if no aggregate function is involved.
     let mut computed_columns: BTreeSet<SourceColumn> = BTreeSet::new();
+    let mut hidden_keys = BTreeSet::new();
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
+        pass.lineage.outputs.clear();
+        pass.lineage.assignments.clear();
         pass.trace_statement(statement);
+
         let stored_values = pass.lineage.assignments.iter().map(|(_, value)| value);
         for value in pass.lineage.outputs.iter().chain(stored_values) {
             let is_computed_from_mask = value.derivation == Derivation::Aggregate;
             if is_computed_from_mask {
                 computed_columns.extend(&value.sources);
             }
+            pass.choosing_keys.retain(|key| !value.sources.contains(key));
         }
+        hidden_keys.append(&mut pass.choosing_keys);
     }
 
     // Filtering, joining and grouping also count as computations, but sorting does not.
@@ -137,7 +140,7 @@ fn trace_computed_columns<'a>(
             computed_columns.insert(*source);
         }
     }
-    computed_columns
+    (computed_columns, hidden_keys)
 }
 
 /// Returns a source with its mask. The pass that checks hashes takes every other mask for none.
@@ -255,7 +258,9 @@ pub(super) fn trace_filter<'a>(
         {
             // A filter in a view's definition can have the same position.
             let mut operands = LineageAccumulator::new();
+            pass.is_in_matched_filter = true;
             pass.trace_expr(condition, scope, &mut operands);
+            pass.is_in_matched_filter = false;
             operands.sources.retain(|source| !may_match_source(pass, *source));
             sum.add(&operands.into_lineage(false));
         }
@@ -264,7 +269,7 @@ pub(super) fn trace_filter<'a>(
 }
 
 /// Returns true if `source` is a masked column whose real values an equality may compare.
-fn may_match_source(pass: &LineagePass<'_>, source: SourceColumn) -> bool {
+pub(super) fn may_match_source(pass: &LineagePass<'_>, source: SourceColumn) -> bool {
     let Some((column, ..)) = find_masked_column(pass, source) else { return false };
     pass.masks.is_some_and(|masks| masks.may_match_real_values(&column))
 }
@@ -302,11 +307,6 @@ pub(super) fn trace_call<'a>(
     let is_identity = false;
     sum.add(&inputs.into_lineage(is_identity));
     pass.trace_indirect_use(IndirectUse::Filter, call.agg_filter.as_deref(), scope);
-    if !call.agg_within_group {
-        for key in &call.agg_order {
-            pass.trace_indirect_use(IndirectUse::Order, Some(key), scope);
-        }
-    }
 
     // Equal masks make all rows of a window peers, so its sort keys count as grouping keys.
     if let Some(window) = &call.over {
@@ -346,6 +346,8 @@ fn trace_call_inputs<'a>(
     // WITHIN GROUP (ORDER BY …) lists the values that are aggregated.
     if call.agg_within_group {
         pass.trace_exprs(&call.agg_order, scope, &mut inputs);
+    } else {
+        ordering::trace_aggregate_order(pass, call, scope, &mut inputs);
     }
     inputs
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use accumulator::{LineageAccumulator, sort_and_dedup};
 pub use hashes::HashParameter;
+pub(crate) use hashes::looks_like_hash;
 use helpers::{columns_budget_cost, find_cte, is_column, push_from_item, rename_columns};
 pub(crate) use masked::find_computations_on_masks;
 pub use masked::{MaskComputation, unmasked_view_columns};
@@ -78,8 +79,12 @@ pub(crate) struct LineagePass<'a> {
     checks_hashes: bool,
     /// The reasons, other than the usual one, that this pass has found a use of a hash to be wrong.
     hash_misuses: BTreeMap<SourceColumn, MaskMisuse>,
-    /// The parameters that this pass has seen compared with a hashed column: the number of each, and the length of the hash.
-    hash_parameters: BTreeMap<SourceColumn, BTreeSet<(i32, usize)>>,
+    /// The parameters that this pass has seen compared with a hashed column.
+    hash_parameters: Vec<HashParameter>,
+    /// The constant masks and hashes whose order chooses rows, as with LIMIT.
+    choosing_keys: BTreeSet<SourceColumn>,
+    /// True while the pass is in one of `matched_filters`.
+    is_in_matched_filter: bool,
     /// True while the pass is in a view's definition, of which a statement may use only some columns.
     is_in_view: bool,
     pub(crate) lineage: Lineage,
@@ -121,7 +126,9 @@ impl<'a> LineagePass<'a> {
             matched_filters: None,
             checks_hashes: false,
             hash_misuses: BTreeMap::new(),
-            hash_parameters: BTreeMap::new(),
+            hash_parameters: Vec::new(),
+            choosing_keys: BTreeSet::new(),
+            is_in_matched_filter: false,
             is_in_view: false,
             lineage: Lineage::default(),
             depth: 0,
@@ -168,6 +175,7 @@ impl<'a> LineagePass<'a> {
         let columns = pass.trace_select(&query, None);
         self.steps = pass.steps;
         self.hash_misuses.append(&mut pass.hash_misuses);
+        self.choosing_keys.append(&mut pass.choosing_keys);
         Some((columns?, pass.finish()))
     }
 
@@ -322,20 +330,20 @@ impl<'a> LineagePass<'a> {
         scope: &LineageScope<'a, '_>,
         columns: &[TracedColumn],
     ) {
+        // WITH TIES returns all rows that equal the last one.
+        let has_ties = self.masks.is_some() && select.limit_option() == pb::LimitOption::WithTies;
+        let usage = if has_ties { IndirectUse::Group } else { IndirectUse::Order };
+
+        let first_use = self.lineage.uses.len();
         for item in &select.sort_clause {
             if let Some(NodeEnum::SortBy(sort)) = &item.node
                 && let Some(node) = sort.node.as_deref()
             {
-                // WITH TIES returns all rows that equal the last one.
-                let has_ties =
-                    self.masks.is_some() && select.limit_option() == pb::LimitOption::WithTies;
-                self.trace_sort_or_group_key(
-                    if has_ties { IndirectUse::Group } else { IndirectUse::Order },
-                    node,
-                    scope,
-                    columns,
-                );
+                self.trace_sort_or_group_key(usage, node, scope, columns);
             }
+        }
+        if self.masks.is_some() {
+            ordering::note_choosing_keys(self, select, usage, first_use);
         }
     }
 
@@ -355,6 +363,10 @@ impl<'a> LineagePass<'a> {
             Some(NodeEnum::ColumnRef(reference)) => {
                 // An unqualified name can mean an output or an input column, so both are recorded.
                 let names_output = self.trace_output_name(usage, reference, outputs);
+                // ORDER BY prefers the output, and a refusal must be exact.
+                if names_output && usage == IndirectUse::Order && self.masks.is_some() {
+                    return;
+                }
                 let mut input = LineageAccumulator::new();
                 self.trace_expr(node, scope, &mut input);
                 // An output alias usually matches no input column. That failed lookup must not mark
@@ -435,8 +447,11 @@ impl<'a> LineagePass<'a> {
         // Both operands are traced even if one fails, so that the other's uses are recorded.
         let left_columns = self.trace_select(left_query, Some(scope));
         let right_columns = self.trace_select(right_query, Some(scope));
-        let left_columns = left_columns?;
-        let right_columns = right_columns?;
+        let mut left_columns = left_columns?;
+        let mut right_columns = right_columns?;
+        if self.checks_hashes {
+            hashes::pad_columns(&mut left_columns, &mut right_columns);
+        }
 
         // The columns are paired by position, and take their names from the left operand.
         self.lineage.is_positional = true;
@@ -448,8 +463,8 @@ impl<'a> LineagePass<'a> {
             let mut sum = LineageAccumulator::new();
             self.add_sources(&mut sum, &left.value);
             self.add_sources(&mut sum, &right.value);
-            if self.checks_hashes && !is_union_all {
-                hashes::mark_if_forms_differ(self, &mut sum);
+            if !is_union_all {
+                hashes::mark_if_never_equal(self, &left.value, &right.value, &mut sum);
             }
             columns.push(TracedColumn { name: left.name, value: sum.into_lineage(is_identity) });
         }
@@ -591,15 +606,10 @@ impl<'a> LineagePass<'a> {
         };
         let using_names = join.using_clause.iter().filter_map(parse::as_string);
         let compared_names = using_names.chain(natural_names.iter().map(String::as_str));
+        let left_items = scope.items.get(left_start..right_start).unwrap_or_default();
+        let right_items = scope.items.get(right_start..).unwrap_or_default();
         for name in compared_names {
-            let mut compared_columns = LineageAccumulator::new();
-            for item in scope.items.iter().skip(left_start) {
-                self.trace_from_item_column(item, name, &mut compared_columns);
-            }
-            if self.checks_hashes {
-                hashes::mark_if_forms_differ(self, &mut compared_columns);
-            }
-            self.record_indirect_uses(IndirectUse::Join, compared_columns);
+            self.trace_join_column([left_items, right_items], name);
         }
 
         // NATURAL merges columns, and an alias exposes them under a new name. Neither is followed
@@ -712,4 +722,5 @@ mod expression;
 mod hashes;
 mod helpers;
 mod masked;
+mod ordering;
 mod writes;

@@ -10,6 +10,8 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{Catalog, Relation};
 
 use crate::analyzer::{MaskRewriter, NameResolver};
+use crate::lineage::looks_like_hash;
+use crate::mask_sql::mask_expressions::HashForm;
 use crate::mask_sql::{mask, mask_expressions};
 use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource};
 use crate::syntax_tree::nodes::is_const_or_param;
@@ -212,6 +214,12 @@ impl MaskRewriter<'_> {
         let (column, value) = if is_value_first { (right, left) } else { (left, right) };
         let (entry, column_name, equality) =
             self.resolve_matchable_masked_column(column, resolver)?;
+
+        // A client that has selected a hash searches for that hash, which no real value equals.
+        let hash_length = self.find_hash_length(entry, &column_name, resolver.catalog);
+        if hash_length.is_some_and(|length| has_hash_constant(value, length)) {
+            return None;
+        }
         let alias = entry.alias.clone();
 
         // The condition of a read moves into the subquery that masks the table, where no other
@@ -294,6 +302,23 @@ impl MaskRewriter<'_> {
         Some((entry, real_name, equality))
     }
 
+    /// Returns the length of the hashes of a column of `entry`, if it is a hashed text column.
+    fn find_hash_length(
+        &self,
+        entry: &RangeEntry,
+        column: &str,
+        catalog: &Catalog,
+    ) -> Option<usize> {
+        let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
+        let relation = catalog.relation(schema, name)?;
+        let masks = mask::effective_column_masks(catalog, self.masks?, relation, *only);
+
+        match mask_expressions::hash_form(relation.column(column)?, masks.get(column)?)? {
+            HashForm::Text(length) => Some(length),
+            HashForm::Other(_) => None,
+        }
+    }
+
     /// Returns true if `column` of a table is masked, and policy lets filters compare its real
     /// values. With `only`, the query leaves out the table's inheritance children.
     fn may_match_masked_column(
@@ -316,6 +341,17 @@ impl MaskRewriter<'_> {
 
         mask::may_match_column(resolver.catalog, masks, relation, column, only)
     }
+}
+
+/// Returns true if `value`, or an element of this list or array literal, looks like a hash of this length.
+fn has_hash_constant(value: &Node, length: usize) -> bool {
+    if let Some(NodeEnum::List(list)) = &value.node {
+        return list.items.iter().any(|item| has_hash_constant(item, length));
+    }
+
+    let text = parse::string_constant(value).unwrap_or_default();
+    let mut elements = text.split(['{', '}', ',', '"']);
+    elements.any(|element| looks_like_hash(element.trim().as_bytes(), length))
 }
 
 /// Restores the conditions that `take_target_filters` removed.

@@ -1,4 +1,4 @@
-//! Refuses a real value that is bound to a parameter which is compared with a hash. It would falsely match no row (E10).
+//! Refuses a bound real value that is compared with a hash, and a bound hash in a `Match` filter. Either would falsely match no row (E10).
 
 use writ_model::sqlstate;
 use writ_postgres::HashParameter;
@@ -7,7 +7,7 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::session::pipeline::LimitCheck;
 use crate::wire::frame;
 
-/// Returns a refusal if a parameter that must be a hash has another value. `bind` has the formats and the values.
+/// Returns a refusal if a parameter has a value of the wrong kind. `bind` has the formats and the values.
 #[inline(always)]
 pub(in crate::session) fn refuse_real_value(
     gate: &mut impl Gate,
@@ -27,10 +27,18 @@ fn check_bound_values(
     let mut values = Vec::new();
     frame::for_each_bind_value(bind, |_is_binary, value| values.push(value));
 
-    let HashParameter { column, number, .. } = parameters.iter().find(|parameter| {
+    let HashParameter { column, number, is_matched, .. } = parameters.iter().find(|parameter| {
         let value = parameter.number.checked_sub(1).and_then(|index| *values.get(index)?);
         value.is_some_and(|value| !parameter.can_match(value))
     })?;
+
+    if *is_matched {
+        let reason = format!(
+            "${number} is a hash, but this filter searches the real values of column {column}"
+        );
+        let hint = format!("to search by a hash, write lower({}) = ${number}", column.column);
+        return Some(LimitCheck::Refused(gate.refuse(sqlstate::REFUSED, &reason, &hint)));
+    }
 
     let reason = format!(
         "column {column} is hashed for you, so it never equals the real value of ${number}"
