@@ -17,7 +17,7 @@ pub struct NameContext {
     /// The current role.
     pub role: String,
     /// Under a limited role, the main login. The role gets the same rows as that login, or no access to the table.
-    pub main_role: Option<String>,
+    pub main_role: Option<Box<str>>,
     /// The relations of the session's temporary schema.
     pub temp_relations: Vec<String>,
     /// The temporary relations that run code: views, and tables with triggers, rules or code

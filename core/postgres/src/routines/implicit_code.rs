@@ -555,8 +555,8 @@ impl NameResolver<'_> {
     fn row_security_applies(&self, relation: &Relation) -> bool {
         let forced =
             self.catalog.relation_hooks(relation.oid).any(|h| h.event == HookEvent::Forced);
-        let role = self.names.main_role.as_ref().unwrap_or(&self.names.role);
-        relation.row_security && (forced || relation.owner != *role)
+        let role = self.names.main_role.as_deref().unwrap_or(&self.names.role);
+        relation.row_security && (forced || relation.owner != role)
     }
 
     /// Returns the row types of `relations`, their user-defined column types, and the components of

@@ -439,7 +439,7 @@ impl Gate for PolicyGate {
     fn set_names(&mut self, mut names: SessionNames) {
         self.evaluator.keep_writer_role_name(&mut names);
         let main_role =
-            self.evaluator.role.as_ref().map(|_| self.state().database.username.clone());
+            self.evaluator.role.as_ref().map(|_| self.state().database.username.as_str().into());
         self.evaluator.sql_names = NameContext {
             main_role,
             search_path: names.search_path.clone(),
