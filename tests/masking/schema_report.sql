@@ -45,6 +45,13 @@ CALL pg_temp.add_table('creates', $$EXECUTE 'CREATE TABLE IF NOT EXISTS part_' |
 CALL pg_temp.add_table('refreshes', 'REFRESH MATERIALIZED VIEW plans');
 CALL pg_temp.add_table('Needs Grant', 'PERFORM trusted_check(NEW.id), doubled(1)');
 CALL pg_temp.add_table('reads_closed', 'PERFORM FROM tenants');
+CREATE FUNCTION is_older(a int, b int) RETURNS bool LANGUAGE sql STABLE AS 'SELECT length(email_of(a)) > b';
+CREATE OPERATOR >>> (FUNCTION = is_older, LEFTARG = int, RIGHTARG = int);
+CALL pg_temp.add_table('by_operator', 'PERFORM NEW.id >>> 3');
+CALL pg_temp.add_table('good_stamp', 'NEW.email = current_user; PERFORM session_user::text');
+CALL pg_temp.add_table('guarded', $$IF current_user NOT IN ('shop_app') THEN RAISE insufficient_privilege; END IF$$);
+CREATE FUNCTION is_application() RETURNS bool LANGUAGE sql STABLE AS $$ SELECT pg_has_role('shop_app', 'MEMBER') $$;
+CALL pg_temp.add_table('guarded_deep', 'IF NOT is_application() THEN RAISE insufficient_privilege; END IF');
 CALL pg_temp.add_table('of_superuser', 'PERFORM email_of(NEW.id)');
 CREATE TABLE coded (id int, code int DEFAULT next_code());
 

@@ -13,9 +13,9 @@ from testkit.dev import until
 
 pytestmark = pytest.mark.timeout(400)
 
-GOOD_TRIGGERS = ["good_row", "good_query", "good_dynamic"]
+GOOD_TRIGGERS = ["good_row", "good_query", "good_dynamic", "good_stamp"]
 TRIGGERS = ["copies", "nested", "by_procedure", "whole_row", "by_view", "dynamic", "upserts", "refreshes", '"Needs Grant"', "reads_closed",
-            "of_superuser", "creates"]
+            "of_superuser", "creates", "by_operator", "guarded", "guarded_deep"]
 CLOSED_TABLES = ["tenants", "restrictive", "for_main", "for_roles", "by_name", "by_membership", "deep"]
 VIEWS = ["own_rows", "deep_rows", "tenant_ids", "doubles", "basics", "window_ids", "all_tenants"]
 

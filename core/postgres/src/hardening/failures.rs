@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use writ_model::{Catalog, ColumnRef, Relation, RelationKind};
 
-use super::needs::{CodeNeeds, Need, NeedFinder};
+use super::needs::{CodeNeeds, Need, NeedFinder, is_of_extension};
 use super::plan::RoleAccess;
 use super::schema_objects::SchemaObjects;
 
@@ -70,7 +70,7 @@ impl<'a> FailureFinder<'a> {
 
         let body = self.finder.needs_of_function(code, Some(table));
         let mut failures = self.check_needs(&body.needs, &[function], &[writer]);
-        if body.is_incomplete && !self.is_of_extension(function) {
+        if body.is_incomplete && !is_of_extension(self.catalog, function) {
             failures.unread.insert(function);
         }
         failures
@@ -212,17 +212,13 @@ impl<'a> FailureFinder<'a> {
     /// Returns the needs of a function that runs with its caller's privileges. An extension grants what its own code needs.
     fn needs_of_callee(&mut self, oid: u32) -> Option<Rc<CodeNeeds>> {
         let function = self.catalog.function_by_oid(oid)?;
-        if function.security_definer || self.is_of_extension(oid) {
+        if function.security_definer || is_of_extension(self.catalog, oid) {
             return None;
         }
         let known = self.needs_by_function.entry(oid);
         Some(Rc::clone(
             known.or_insert_with(|| Rc::new(self.finder.needs_of_function(function, None))),
         ))
-    }
-
-    fn is_of_extension(&self, function: u32) -> bool {
-        self.catalog.function_body(function).is_some_and(|body| body.extension.is_some())
     }
 
     fn view(&self, oid: u32) -> Option<&'a Relation> {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use pg_query::protobuf::Token;
+use pg_query::protobuf::{ScanToken, Token};
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::{Catalog, Function, Relation, RelationKind, StatementFacts, StatementKind};
 
@@ -143,6 +143,17 @@ impl<'c> NeedFinder<'c> {
             needs.extend(called.map(|function| Need::Call(function.oid)));
         }
 
+        // The flat catalog has no operators. An overload of a standard one, such as `=`, is not followed.
+        let tokens = pg_query::scan(text).map(|scanned| scanned.tokens).unwrap_or_default();
+        for token in tokens.iter().filter(|token| token.token() == Token::Op) {
+            let operators =
+                self.catalog.operators_named(token_text(text, token).unwrap_or_default());
+            let functions = operators.map(|operator| operator.function);
+            needs.extend(
+                functions.filter(|oid| !is_of_extension(self.catalog, *oid)).map(Need::Call),
+            );
+        }
+
         // The facts of a CALL do not name its procedure.
         let words = split_words(text);
         if facts.kinds.contains(&StatementKind::Call)
@@ -167,6 +178,14 @@ impl<'c> NeedFinder<'c> {
             }
         }
     }
+}
+
+pub(super) fn is_of_extension(catalog: &Catalog, function: u32) -> bool {
+    catalog.function_body(function).is_some_and(|body| body.extension.is_some())
+}
+
+fn token_text<'t>(text: &'t str, token: &ScanToken) -> Option<&'t str> {
+    text.get(usize::try_from(token.start).ok()?..usize::try_from(token.end).ok()?)
 }
 
 /// Returns the search path that a function sets for itself.
@@ -223,8 +242,7 @@ fn dynamic_sql(expression: &str, table: Option<&Relation>) -> Option<String> {
     let mut template = String::new();
     let mut has_other_literals = false;
     for token in &tokens {
-        let range = usize::try_from(token.start).ok()?..usize::try_from(token.end).ok()?;
-        let text = expression.get(range)?;
+        let text = token_text(expression, token)?;
         match token.token() {
             Token::Sconst if is_format && !template.is_empty() => has_other_literals = true,
             Token::Sconst => template += &unquote(text)?,

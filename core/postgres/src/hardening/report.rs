@@ -105,12 +105,22 @@ impl SchemaInspector<'_> {
         let Some(writer) = self.writer() else { return };
         for trigger in &self.objects.triggers {
             let Some(table) = self.used_relation(trigger.table) else { continue };
-            if writer.may_main_write(table.oid) {
-                let failures = finder.check_trigger(trigger.function, table, writer);
-                let object =
-                    format!("trigger {} on {}", trigger.name, self.relation_name(table.oid));
-                self.add(findings, "trigger", object, &failures, Some(trigger.function));
+            if !writer.may_main_write(table.oid) {
+                continue;
             }
+            let object = format!("trigger {} on {}", trigger.name, self.relation_name(table.oid));
+
+            // This remedy comes first, because replacing a function undoes SECURITY DEFINER.
+            if let Some(rewrites) = self.objects.trigger_rewrites.get(&trigger.function) {
+                let kind = "trigger".to_owned();
+                let mut obstacle =
+                    SchemaObstacle { kind, object: object.clone(), ..Default::default() };
+                self.add_rewrites(&mut obstacle, "It", rewrites);
+                findings.obstacles.push(obstacle);
+            }
+
+            let failures = finder.check_trigger(trigger.function, table, writer);
+            self.add(findings, "trigger", object, &failures, Some(trigger.function));
         }
     }
 
@@ -375,7 +385,7 @@ impl SchemaInspector<'_> {
         for DefinitionRewrite { function, schema, sql } in rewrites {
             let place = function.as_ref().map(|it| format!(" in {it}")).unwrap_or_default();
             obstacle.causes.push(format!(
-                "{subject} depends on the current role{place}, so the roles would get other rows."
+                "{subject} depends on the current role{place}, so the roles would get another result."
             ));
 
             for keyword in ["current_user", "session_user"] {

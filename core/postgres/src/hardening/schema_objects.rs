@@ -21,6 +21,8 @@ pub struct SchemaObjects {
     pub(super) policies: Vec<PolicyDetails>,
     /// The changes after which a view no longer depends on the role, by the view's oid.
     pub(super) view_rewrites: BTreeMap<u32, Vec<DefinitionRewrite>>,
+    /// The same for the trigger functions that test the role, by the function's oid.
+    pub(super) trigger_rewrites: BTreeMap<u32, Vec<DefinitionRewrite>>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
