@@ -202,20 +202,16 @@ impl<'t> TriggerBodyScan<'_, 't> {
                 }
             } else {
                 // The positions are unknown, so the whole statement is the source of every column.
-                let columns = columns_matching(relation, |column| has_token(&names, column));
-                let is_field = |name: &String| {
-                    source
-                        .windows(2)
-                        .any(|pair| matches!(pair, [dot, it] if dot == "." && it == name))
-                };
-                let copies_row = has_row_star(source) || is_dynamic && names.iter().all(is_field);
-                let by_name = copies_row && column_list.is_none();
-                writes.push(StoredColumns {
-                    columns,
-                    source_tokens: statement,
-                    by_name,
-                    statement,
-                });
+                for name in &names {
+                    let is_field = source.windows(2).any(|pair| pair == [".", name]);
+                    let is_copied = has_row_star(source) || is_dynamic && is_field;
+                    writes.push(StoredColumns {
+                        columns: columns_matching(relation, |column| column == name),
+                        source_tokens: statement,
+                        by_name: is_copied && column_list.is_none(),
+                        statement,
+                    });
+                }
             }
 
             if let Some(set_clause) = Self::tokens_after_do_update(source) {
