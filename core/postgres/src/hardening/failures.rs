@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use writ_model::{Catalog, ColumnRef, Relation, RelationKind};
 
-use super::needs::{CodeNeeds, Need, NeedFinder, is_of_extension};
+use super::needs::{CodeNeeds, Need, NeedFinder};
 use super::plan::RoleAccess;
 use super::schema_objects::SchemaObjects;
 
@@ -70,7 +70,7 @@ impl<'a> FailureFinder<'a> {
 
         let body = self.finder.needs_of_function(code, Some(table));
         let mut failures = self.check_needs(&body.needs, &[function], &[writer]);
-        if body.is_incomplete && !is_of_extension(self.catalog, function) {
+        if body.is_incomplete && !self.finder.is_of_extension(function) {
             failures.unread.insert(function);
         }
         failures
@@ -212,7 +212,7 @@ impl<'a> FailureFinder<'a> {
     /// Returns the needs of a function that runs with its caller's privileges. An extension grants what its own code needs.
     fn needs_of_callee(&mut self, oid: u32) -> Option<Rc<CodeNeeds>> {
         let function = self.catalog.function_by_oid(oid)?;
-        if function.security_definer || is_of_extension(self.catalog, oid) {
+        if function.security_definer || self.finder.is_of_extension(oid) {
             return None;
         }
         let known = self.needs_by_function.entry(oid);

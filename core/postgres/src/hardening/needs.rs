@@ -93,6 +93,10 @@ impl<'c> NeedFinder<'c> {
         found
     }
 
+    pub(super) fn is_of_extension(&self, function: u32) -> bool {
+        self.catalog.function_body(function).is_some_and(|body| body.extension.is_some())
+    }
+
     fn parse_body(&self, function: &Function) -> Option<PlpgsqlBody> {
         let definition = self.catalog.function_body(function.oid)?;
         let text = definition.body.as_deref()?;
@@ -149,9 +153,7 @@ impl<'c> NeedFinder<'c> {
             let operators =
                 self.catalog.operators_named(token_text(text, token).unwrap_or_default());
             let functions = operators.map(|operator| operator.function);
-            needs.extend(
-                functions.filter(|oid| !is_of_extension(self.catalog, *oid)).map(Need::Call),
-            );
+            needs.extend(functions.filter(|oid| !self.is_of_extension(*oid)).map(Need::Call));
         }
 
         // The facts of a CALL do not name its procedure.
@@ -178,10 +180,6 @@ impl<'c> NeedFinder<'c> {
             }
         }
     }
-}
-
-pub(super) fn is_of_extension(catalog: &Catalog, function: u32) -> bool {
-    catalog.function_body(function).is_some_and(|body| body.extension.is_some())
 }
 
 fn token_text<'t>(text: &'t str, token: &ScanToken) -> Option<&'t str> {

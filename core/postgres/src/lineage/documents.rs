@@ -12,7 +12,7 @@ use writ_model::mask::{ColumnMask, DocumentKeys};
 use writ_model::{Column, ColumnRef, MaskKind};
 
 use super::helpers::is_column;
-use super::masked::{self, find_masked_column};
+use super::masked;
 use super::{LineageAccumulator, LineagePass, LineageScope};
 use crate::mask_sql::json_masks::steps_below;
 use crate::mask_sql::mask_expressions::{is_constant, is_json};
@@ -81,7 +81,7 @@ impl LineageAccumulator {
     pub(super) fn mark_if_document(&mut self, pass: &mut LineagePass<'_>) {
         for source in &mut self.sources {
             let column = SourceColumn { column: source.column.saturating_abs(), ..*source };
-            if find_masked_column(pass, column).and_then(shown_keys).is_none() {
+            if pass.mask_lookup().find(column).and_then(shown_keys).is_none() {
                 continue;
             }
 
@@ -129,7 +129,7 @@ impl<'a> KeyAccess<'a> {
         let mut documents = Vec::new();
         if is_whole && self.path.is_some() {
             for source in std::mem::take(&mut part.sources) {
-                match find_masked_column(pass, source).and_then(shown_keys) {
+                match pass.mask_lookup().find(source).and_then(shown_keys) {
                     Some(keys) => documents.push((source, keys)),
                     None => part.sources.push(source),
                 }

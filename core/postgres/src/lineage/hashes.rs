@@ -13,7 +13,7 @@ use writ_model::ColumnRef;
 use writ_model::lineage::{Derivation, SourceColumn, ValueLineage};
 use writ_model::mask::MaskMisuse;
 
-use super::masked::{find_masked_column, may_match_source};
+use super::mask_lookup::MaskLookup;
 use super::{LineageAccumulator, LineagePass, LineageScope, TracedColumn, ordering};
 use crate::mask_sql::mask_expressions::{HashForm, hash_form, is_text};
 use crate::syntax_tree::parse;
@@ -334,10 +334,10 @@ pub(super) fn mark_if_never_equal(
     // Both sides may have other values beside the same hashes, as two whole rows do.
     let has_other_values = |value: &ValueLineage| {
         value.derivation == Derivation::Unknown
-            || value.sources.iter().any(|source| find_masked_column(pass, *source).is_none())
+            || value.sources.iter().any(|source| pass.mask_lookup().find(*source).is_none())
     };
-    let left_forms = hash_forms(pass, left);
-    let right_forms = hash_forms(pass, right);
+    let left_forms = hash_forms(pass.mask_lookup(), left);
+    let right_forms = hash_forms(pass.mask_lookup(), right);
     let misuse = match (left_forms.is_empty(), right_forms.is_empty()) {
         (true, true) => return,
         (false, false) if left_forms != right_forms => MaskMisuse::HashLengths,
@@ -363,9 +363,9 @@ fn is_equality(operator_name: &[Node]) -> bool {
     matches!(operator_name.last().and_then(parse::as_string), Some("=" | "<>"))
 }
 
-fn hash_forms(pass: &LineagePass<'_>, value: &ValueLineage) -> BTreeSet<HashForm> {
+fn hash_forms(lookup: MaskLookup<'_>, value: &ValueLineage) -> BTreeSet<HashForm> {
     let form_of = |source: &SourceColumn| {
-        let (_, column, mask) = find_masked_column(pass, *source)?;
+        let (_, column, mask) = lookup.find(*source)?;
         hash_form(column, &mask)
     };
     value.sources.iter().filter_map(form_of).collect()
@@ -380,9 +380,9 @@ fn mark_if_compared_with_real_value(
     both: &mut LineageAccumulator,
 ) {
     for source in &value.sources {
-        let Some((column, definition, mask)) = find_masked_column(pass, *source) else { continue };
+        let Some((column, definition, mask)) = pass.mask_lookup().find(*source) else { continue };
         let Some(HashForm::Text(hash_length)) = hash_form(definition, &mask) else { continue };
-        let is_matched = pass.is_in_matched_filter && may_match_source(pass, *source);
+        let is_matched = pass.is_in_matched_filter && pass.mask_lookup().may_match(*source);
 
         for literal in literals {
             if let Some(NodeEnum::ParamRef(parameter)) = &literal.node {
@@ -482,7 +482,7 @@ fn add_computed(
     sum: &mut LineageAccumulator,
     mut input: LineageAccumulator,
 ) {
-    input.sources.retain(|source| find_masked_column(pass, *source).is_some());
+    input.sources.retain(|source| pass.mask_lookup().find(*source).is_some());
     input.aggregate |= !input.sources.is_empty();
     add_unchanged(sum, input);
 }

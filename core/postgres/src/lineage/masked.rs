@@ -13,6 +13,7 @@ use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, MaskKind, Relation, St
 use super::expression::push_from_item_columns;
 use super::hashes::HashParameter;
 use super::helpers::is_column;
+use super::mask_lookup::MaskLookup;
 use super::{
     LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn, ViewExpansion,
     documents, ordering,
@@ -82,9 +83,9 @@ pub(crate) fn find_computations_on_masks(
     // The sets also hold unmasked columns that were used beside masked ones. Those are skipped.
     let mut computations = Vec::new();
     for source in computed_columns {
-        let Some((column, _, mask)) = find_masked_column(&pass, source) else { continue };
+        let Some((column, _, mask)) = pass.mask_lookup().find(source) else { continue };
         let is_misused_hash =
-            misused_hashes.contains(&source) && find_masked_column(&hash_pass, source).is_some();
+            misused_hashes.contains(&source) && hash_pass.mask_lookup().find(source).is_some();
         let misuse = if is_misused_hash {
             Some(
                 hash_pass.hash_misuses.get(&source).copied().unwrap_or(MaskMisuse::HashComputation),
@@ -143,27 +144,6 @@ fn trace_computed_columns<'a>(
     (computed_columns, hidden_keys)
 }
 
-/// Returns a source with its mask. The pass that checks hashes takes every other mask for none.
-pub(super) fn find_masked_column<'a>(
-    pass: &LineagePass<'a>,
-    source: SourceColumn,
-) -> Option<(ColumnRef, &'a Column, ColumnMask)> {
-    let relation = pass.catalog.relation_by_oid(source.relation).filter(|it| !it.is_system())?;
-    let column = relation.columns.iter().find(|it| it.number == source.column)?;
-    let mask = mask::effective_column_masks(pass.catalog, pass.masks?, relation, false)
-        .remove(&column.name)?;
-    if pass.checks_hashes && !matches!(mask.kind, MaskKind::Hash { .. }) {
-        return None;
-    }
-
-    let name = ColumnRef {
-        schema: relation.schema.clone(),
-        relation: relation.name.clone(),
-        column: column.name.clone(),
-    };
-    Some((name, column, mask))
-}
-
 /// Adds `part` to `sum`, without the sources for which `is_exact` holds if `part` is a plain column.
 fn add_sources_unless_exact(
     sum: &mut LineageAccumulator,
@@ -174,11 +154,6 @@ fn add_sources_unless_exact(
     let mut value = part.into_lineage(true);
     value.sources.retain(|source| !(is_plain && is_exact(*source)));
     sum.add(&value);
-}
-
-/// Marks a value as computed if it has a masked source.
-fn mark_computed_if_masked(pass: &LineagePass<'_>, part: &mut LineageAccumulator) {
-    part.aggregate |= part.sources.iter().any(|source| find_masked_column(pass, *source).is_some());
 }
 
 /// Adds a test, wherever it is. Its result hides that it was made on a mask. `add` adds the test's inputs.
@@ -192,7 +167,7 @@ pub(super) fn trace_predicate<'a>(
     }
     let mut part = LineageAccumulator::new();
     add(pass, &mut part);
-    mark_computed_if_masked(pass, &mut part);
+    pass.mask_lookup().mark_computed_if_masked(&mut part);
     sum.add(&part.into_lineage(false));
 }
 
@@ -210,7 +185,7 @@ pub(super) fn trace_hiding_operand<'a>(
     let mut part = LineageAccumulator::new();
     pass.trace_optional_expr(operand, scope, &mut part);
 
-    let mut masked = part.sources.iter().filter_map(|source| find_masked_column(pass, *source));
+    let mut masked = part.sources.iter().filter_map(|source| pass.mask_lookup().find(*source));
     part.aggregate |= masked.any(|(_, column, mask)| is_hidden(column, &mask));
     sum.add(&part.into_lineage(false));
 }
@@ -228,7 +203,8 @@ pub(super) fn trace_null_test<'a>(
     let mut part = LineageAccumulator::new();
     pass.trace_optional_expr(tested, scope, &mut part);
     add_sources_unless_exact(sum, part, |source| {
-        find_masked_column(pass, source)
+        pass.mask_lookup()
+            .find(source)
             .is_some_and(|(_, column, mask)| mask_expressions::preserves_null(column, &mask))
     });
 }
@@ -261,17 +237,11 @@ pub(super) fn trace_filter<'a>(
             pass.is_in_matched_filter = true;
             pass.trace_expr(condition, scope, &mut operands);
             pass.is_in_matched_filter = false;
-            operands.sources.retain(|source| !may_match_source(pass, *source));
+            operands.sources.retain(|source| !pass.mask_lookup().may_match(*source));
             sum.add(&operands.into_lineage(false));
         }
         _ => pass.trace_expr(condition, scope, sum),
     }
-}
-
-/// Returns true if `source` is a masked column whose real values an equality may compare.
-pub(super) fn may_match_source(pass: &LineagePass<'_>, source: SourceColumn) -> bool {
-    let Some((column, ..)) = find_masked_column(pass, source) else { return false };
-    pass.masks.is_some_and(|masks| masks.may_match_real_values(&column))
 }
 
 /// Adds the columns that a function call reads to `sum`, in the pass that looks for results which
@@ -294,7 +264,7 @@ pub(super) fn trace_call<'a>(
     // A function is flagged unless masks stay recognizable in its result. With DISTINCT it is
     // flagged even then, because equal masks are merged.
     if !preserves_masks(name, call) || call.agg_distinct {
-        mark_computed_if_masked(pass, &mut inputs);
+        pass.mask_lookup().mark_computed_if_masked(&mut inputs);
     }
     // `into_lineage` loses the flag if some input is unknown. The inputs are therefore recorded as
     // grouping keys, which are reported as computations too.
@@ -405,7 +375,7 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
             continue;
         }
         for &source in &value.sources {
-            if find_masked_column(pass, source).is_none() {
+            if pass.mask_lookup().find(source).is_none() {
                 grouped_columns.insert(source);
             }
         }
@@ -509,11 +479,8 @@ pub fn unmasked_view_columns(
     masks: &ColumnMasks,
     view: &Relation,
 ) -> Vec<String> {
-    let names = NameContext::default();
-    let mut pass = LineagePass::new(catalog, &names, ViewExpansion::All);
-    pass.masks = Some(masks);
-
-    let traced_columns = match parse::on_large_stack(|| trace_if_rows_unmasked(&pass, view)) {
+    let lookup = MaskLookup { catalog, masks: Some(masks), finds_only_hashes: false };
+    let traced_columns = match parse::on_large_stack(|| trace_if_rows_unmasked(lookup, view)) {
         Ok(Some(columns)) => columns,
         Ok(None) | Err(_) => Vec::new(),
     };
@@ -524,7 +491,7 @@ pub fn unmasked_view_columns(
     let mut unmasked_names = Vec::new();
     for (column, traced) in view.columns.iter().zip(&traced_columns) {
         let is_unmasked_copy = traced.value.derivation == Derivation::Identity
-            && traced.value.sources.iter().all(|source| is_unmasked_source(&pass, *source));
+            && traced.value.sources.iter().all(|source| lookup.is_unmasked(*source));
         if is_unmasked_copy && !view_masks.contains_key(&column.name) {
             unmasked_names.push(column.name.clone());
         }
@@ -533,17 +500,11 @@ pub fn unmasked_view_columns(
 }
 
 /// Returns the lineage of a view's columns, if only unmasked columns select and order its rows.
-fn trace_if_rows_unmasked(pass: &LineagePass<'_>, view: &Relation) -> Option<Vec<TracedColumn>> {
+fn trace_if_rows_unmasked(lookup: MaskLookup<'_>, view: &Relation) -> Option<Vec<TracedColumn>> {
     let definition = view.definition.as_deref()?;
     let (columns, lineage) =
-        super::trace_view_definition(definition, pass.catalog, ViewExpansion::All)?;
-    let uses_only_unmasked = !lineage.partial
-        && lineage.uses.iter().all(|(_, source)| is_unmasked_source(pass, *source));
+        super::trace_view_definition(definition, lookup.catalog, ViewExpansion::All)?;
+    let uses_only_unmasked =
+        !lineage.partial && lineage.uses.iter().all(|(_, source)| lookup.is_unmasked(*source));
     uses_only_unmasked.then_some(columns)
-}
-
-/// Returns true if `source` belongs to a known user relation and has no mask.
-fn is_unmasked_source(pass: &LineagePass<'_>, source: SourceColumn) -> bool {
-    let Some(relation) = pass.catalog.relation_by_oid(source.relation) else { return false };
-    !relation.is_system() && find_masked_column(pass, source).is_none()
 }

@@ -8,6 +8,7 @@ use accumulator::{LineageAccumulator, sort_and_dedup};
 pub use hashes::HashParameter;
 pub(crate) use hashes::looks_like_hash;
 use helpers::{columns_budget_cost, find_cte, is_column, push_from_item, rename_columns};
+use mask_lookup::MaskLookup;
 pub(crate) use masked::find_computations_on_masks;
 pub use masked::{MaskComputation, unmasked_view_columns};
 use pg_query::{Node, NodeEnum, protobuf as pb};
@@ -140,6 +141,14 @@ impl<'a> LineagePass<'a> {
         sort_and_dedup(&mut self.lineage.uses);
         sort_and_dedup(&mut self.lineage.assignments);
         self.lineage
+    }
+
+    fn mask_lookup(&self) -> MaskLookup<'a> {
+        MaskLookup {
+            catalog: self.catalog,
+            masks: self.masks,
+            finds_only_hashes: self.checks_hashes,
+        }
     }
 
     /// Charges `work` to the budget. Returns false if the budget is exhausted.
@@ -721,6 +730,7 @@ mod documents;
 mod expression;
 mod hashes;
 mod helpers;
+mod mask_lookup;
 mod masked;
 mod ordering;
 mod writes;

@@ -6,7 +6,6 @@ use pg_query::protobuf as pb;
 use writ_model::MaskKind;
 use writ_model::lineage::IndirectUse;
 
-use super::masked::find_masked_column;
 use super::{LineageAccumulator, LineagePass, LineageScope};
 use crate::mask_sql::mask_expressions::is_constant;
 
@@ -26,7 +25,7 @@ pub(super) fn note_choosing_keys(
 
     let mut keys = Vec::new();
     for (_, source) in pass.lineage.uses.iter().skip(first_use).filter(|it| it.0 == usage) {
-        let Some((_, _, mask)) = find_masked_column(pass, *source) else { continue };
+        let Some((_, _, mask)) = pass.mask_lookup().find(*source) else { continue };
         if is_constant(&mask) || matches!(mask.kind, MaskKind::Hash { .. }) {
             keys.push(*source);
         }
@@ -45,7 +44,7 @@ pub(super) fn trace_aggregate_order<'a>(
     pass.trace_exprs(&call.agg_order, scope, &mut keys);
 
     for source in keys.sources {
-        let Some((_, _, mask)) = find_masked_column(pass, source) else { continue };
+        let Some((_, _, mask)) = pass.mask_lookup().find(source) else { continue };
         if (pass.checks_hashes || is_constant(&mask)) && !inputs.sources.contains(&source) {
             inputs.sources.push(source);
             inputs.aggregate = true;

@@ -49,7 +49,7 @@ fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
             }
             HookEvent::Trigger => {
                 let index = index.get_or_init(|| CodeIndex::new(catalog));
-                add_trigger_sources(catalog, index, hook, &mut derived);
+                add_trigger_sources(index, hook, &mut derived);
             }
             _ => {}
         }
@@ -105,12 +105,12 @@ fn add_matview_sources(catalog: &Catalog, view: &Relation, found: &mut BTreeSet<
 
 /// Adds to `derived` the columns that the trigger `hook` fills, each paired with the columns that
 /// its value may come from. A column that is filled from sensitive data is sensitive too.
-fn add_trigger_sources<'c>(
-    catalog: &'c Catalog,
-    index: &CodeIndex<'c>,
+fn add_trigger_sources(
+    index: &CodeIndex<'_>,
     hook: &RelationHook,
     derived: &mut BTreeSet<DerivedColumn>,
 ) {
+    let catalog = index.catalog;
     let Some(relation) = catalog.relation_by_oid(hook.relation) else { return };
     let Some(function) = catalog.function_by_oid(hook.function) else { return };
 
@@ -133,14 +133,13 @@ fn add_trigger_sources<'c>(
     let reads = TriggerReads::new(index, relation, &tokens, arguments);
     let scan = TriggerBodyScan { catalog, trigger_table: relation, arguments, tokens: &tokens };
     for write in scan.written_columns(index) {
-        add_written_column_sources(catalog, &write, &reads, derived);
+        add_written_column_sources(&write, &reads, derived);
     }
     add_new_row_sources(relation, &tokens, &reads, derived);
 }
 
 /// Adds the columns that a statement of a trigger writes.
 fn add_written_column_sources(
-    catalog: &Catalog,
     write: &StoredColumns<'_>,
     reads: &TriggerReads<'_, '_>,
     derived: &mut BTreeSet<DerivedColumn>,
@@ -150,9 +149,9 @@ fn add_written_column_sources(
     for &column in &write.columns {
         // In a copy of a whole row, a column with a namesake derives only from that. A function
         // or a view can give any name to what it reads.
-        let name = column_name(catalog, column);
+        let name = reads.index.column_name(column);
         let is_namesake =
-            |from: &SourceColumn| write.by_name && column_name(catalog, *from) == name;
+            |from: &SourceColumn| write.by_name && reads.index.column_name(*from) == name;
         let has_namesake = sources.iter().any(|from| *from != column && is_namesake(from))
             || write.by_name && column.relation == reads.table.oid;
 
@@ -184,11 +183,6 @@ fn add_new_row_sources(
             }
         }
     }
-}
-
-fn column_name(catalog: &Catalog, column: SourceColumn) -> Option<&str> {
-    let relation = catalog.relation_by_oid(column.relation)?;
-    relation.columns.iter().find(|c| c.number == column.column).map(|c| c.name.as_str())
 }
 
 struct TriggerAssignment<'a> {

@@ -46,13 +46,14 @@ impl Code {
 
 /// The user's relations, functions and views by lower-case name, from every schema.
 pub(super) struct CodeIndex<'c> {
+    pub(super) catalog: &'c Catalog,
     relations: BTreeMap<String, Vec<&'c Relation>>,
     code: BTreeMap<String, Vec<Code>>,
 }
 
 impl<'c> CodeIndex<'c> {
     pub(super) fn new(catalog: &'c Catalog) -> Self {
-        let mut index = Self { relations: BTreeMap::new(), code: BTreeMap::new() };
+        let mut index = Self { catalog, relations: BTreeMap::new(), code: BTreeMap::new() };
         for relation in catalog.relations().iter().filter(|relation| !relation.is_system()) {
             let name = relation.name.to_lowercase();
             index.relations.entry(name.clone()).or_default().push(relation);
@@ -71,6 +72,11 @@ impl<'c> CodeIndex<'c> {
             index.code.entry(function.name.to_lowercase()).or_default().push(code);
         }
         index
+    }
+
+    pub(super) fn column_name(&self, column: SourceColumn) -> Option<&'c str> {
+        let relation = self.catalog.relation_by_oid(column.relation)?;
+        relation.columns.iter().find(|it| it.number == column.column).map(|it| it.name.as_str())
     }
 
     fn relations_named(&self, name: &str) -> &[&'c Relation] {
@@ -155,7 +161,7 @@ impl<'c> CodeIndex<'c> {
 
 /// What one trigger reads.
 pub(super) struct TriggerReads<'i, 'c> {
-    index: &'i CodeIndex<'c>,
+    pub(super) index: &'i CodeIndex<'c>,
     pub(super) table: &'c Relation,
     variables: BTreeSet<&'i str>,
     /// Every column that the trigger reads, also through functions and views.
