@@ -106,7 +106,9 @@ def test_writ_connect_runs_the_client(dev):
 def test_a_local_port_needs_its_password(dev):
     port = dev.spare_port(3)
     dev.spawn("listen", dev.binary, "connect", "shop-mysql", "--listen", port, "--json", WRIT_TOKEN=dev.env["WRIT_TOKEN_DEVELOPER"], XDG_CONFIG_HOME=str(dev.work))
-    password = until("the settings", lambda: json.loads((dev.work / "listen.log").read_text()), ignore=ValueError)["password"]
+    # The log also gets the command's notes, which follow the settings.
+    settings, _ = until("the settings", lambda: json.JSONDecoder().raw_decode((dev.work / "listen.log").read_text()), ignore=ValueError)
+    password = settings["password"]
     with Connection(f"mysql://anybody:{password}@127.0.0.1:{port}/shop-mysql") as session:
         assert session.rows(MASKED_READ) == [tuple(MASKED_ROW.split())]
     for wrong in ("", "x" + password):
