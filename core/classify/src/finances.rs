@@ -8,12 +8,12 @@ use crate::subjects::{self, RowSubject};
 /// Phrases that describe a person unless the table is about businesses.
 const PERSONAL_PHRASES: &str = "credit_score creditscore credit_rating credit_grade credit_history credit_report \
     creditworthiness bureau_score fico vantagescore schufa cibil bonitaet dti debt_to_income annual_income yearly_income \
-    monthly_income household_income family_income personal_income stated_income disposable_income bankrupt bankruptcy \
+    monthly_income annual_earnings monthly_earnings household_income family_income personal_income stated_income disposable_income bankrupt bankruptcy \
     bankruptcies garnishment garnishments alimony jahreseinkommen monatseinkommen haushaltseinkommen";
 /// Phrases that describe a person only in a table about people. `credit` and `balance` are absent,
 /// because ledgers and prepaid accounts have them too.
 const AMBIGUOUS_PHRASES: &str = "income incomes debt debts indebtedness liabilities net_worth networth wealth total_assets \
-    arrears insolvent insolvency foreclosure foreclosures delinquencies defaulted credit_limit credit_utilization \
+    amount_owed days_past_due arrears insolvent insolvency foreclosure foreclosures delinquencies defaulted credit_limit credit_utilization \
     loan_amount loan_balance mortgage einkommen schulden revenu dette dettes ingresos deuda deudas renda divida reddito inkomen";
 /// Words in the name of a table whose amounts are what a person earns or owes.
 const FINANCE_TABLES: &str = "loan loans mortgage mortgages debt debts arrears repayment repayments income incomes liabilities";

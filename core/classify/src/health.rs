@@ -9,7 +9,7 @@ use crate::table_context::{HEALTH_CONDITIONS, TableContext};
 
 /// Phrases that are health data in any table about people.
 const HEALTH_PHRASES: &str = "sick sickness maternity bmi blood_pressure systolic diastolic heart_rate blood_sugar \
-    blood_glucose hba1c spo2 oxygen_saturation smoker smoking_status tobacco_use alcohol_use drug_test diabetic allergy \
+    blood_glucose cholesterol hba1c spo2 oxygen_saturation smoker smoking_status tobacco_use alcohol_use drug_test diabetic allergy \
     allergies vaccinated vaccination immunization mental_health medical_notes medical_leave medications handicapped";
 /// Phrases that are health data only in a table about patients.
 const CLINICAL_PHRASES: &str = "health weight height temperature temp pulse bp respiration respiratory glucose cholesterol \
