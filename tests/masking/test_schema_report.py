@@ -28,7 +28,7 @@ FAILING = {
     **{f"view public.{name}": ("ANALYST", COUNT.format(name)) for name in VIEWS},
     "policy p on public.ungranted": ("ANALYST", COUNT.format("ungranted")),
     "policy p on public.by_tag": ("ANALYST", COUNT.format("by_tag")),
-    "a default or check of public.coded": ("DEVELOPER", "INSERT INTO coded (id) VALUES (1)"),
+    "a default, check or trigger condition of public.coded": ("DEVELOPER", "INSERT INTO coded (id) VALUES (1)"),
 }
 WORKING = [
     *(("DEVELOPER", UPDATE.format(name)) for name in GOOD_TRIGGERS),

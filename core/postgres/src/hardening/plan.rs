@@ -207,13 +207,12 @@ impl<'a> RolePlan<'a> {
             return access;
         }
 
-        // The role that changes rows also gets privileges on the whole relation.
         let is_writer = self.role.kind == LoginKind::Writer;
-        if is_writer {
-            for privilege in &main_access.privileges {
-                if writer_privileges(relation).contains(&privilege.as_str()) {
-                    access.privileges.insert(privilege.clone());
-                }
+        let on_whole_relation =
+            if is_writer { writer_privileges(relation) } else { reader_privileges(relation) };
+        for privilege in &main_access.privileges {
+            if on_whole_relation.contains(&privilege.as_str()) {
+                access.privileges.insert(privilege.clone());
             }
         }
 
@@ -459,6 +458,17 @@ impl RoleAccess {
     pub(super) fn lacks_write(&self, oid: u32) -> bool {
         self.kind == LoginKind::Writer
             && self.access_to(oid).is_some_and(|(own, main)| main.can_write() && !own.can_write())
+    }
+}
+
+/// Returns the privileges that a restricted role may have on the whole of a relation.
+fn reader_privileges(relation: &ReadableRelation) -> &'static [&'static str] {
+    use RelationKind as K;
+    match relation.kind {
+        // Without it, information_schema leaves out views, masked columns and constraints. A foreign key would also need
+        // a permanent table, which the role cannot create.
+        K::Table | K::PartitionedTable | K::ForeignTable | K::View => &["REFERENCES"],
+        K::Sequence | K::MaterializedView | K::CompositeType | K::Other => &[],
     }
 }
 

@@ -135,7 +135,10 @@ impl SchemaInspector<'_> {
                     calls.insert(Need::Call(hook.function));
                 }
             }
-            let object = format!("a default or check of {}", self.relation_name(table.oid));
+            let object = format!(
+                "a default, check or trigger condition of {}",
+                self.relation_name(table.oid)
+            );
             self.add(
                 findings,
                 "expression",
