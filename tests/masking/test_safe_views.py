@@ -126,6 +126,8 @@ def test_plans_errors_and_writes_reveal_nothing(dev):
 
     scans = "SELECT seq_scan IS NULL FROM pg_stat_xact_user_tables WHERE relname = 'customers'"
     assert outcome(dev, scans) == "t" and outcome(dev, scans, who="ADMIN") == "f"
+    scans = "SELECT pg_stat_get_numscans('customers_pkey'::regclass)"
+    assert "ERROR" in outcome(dev, scans) and outcome(dev, scans, who="ADMIN").isdigit()
 
     for commands in (["EXPLAIN TABLE reporting.signups"], ["EXPLAIN ANALYZE TABLE reporting.signups"],
                      ["PREPARE p AS TABLE reporting.signups", "EXPLAIN ANALYZE EXECUTE p"]):

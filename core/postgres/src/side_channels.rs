@@ -129,7 +129,7 @@ pub fn apply_declared_views(
     masks: &mut ColumnMasks,
 ) {
     masks.add_declared_views(views);
-    if masks.shows_activity_stats() || !masks.declared_views().any(|view| view.is_current) {
+    if !hides_scan_counters(masks) {
         return;
     }
     let Ok(tag) = SERVER_ACTIVITY_TAG.parse::<Tag>() else { return };
@@ -142,6 +142,10 @@ pub fn apply_declared_views(
             masks.insert(&relation.schema, &relation.name, &column.name, mask);
         }
     }
+}
+
+fn hides_scan_counters(masks: &ColumnMasks) -> bool {
+    !masks.shows_activity_stats() && masks.declared_views().any(|view| view.is_current)
 }
 
 /// Gives a principal that may see server statistics the SQL of other sessions, without its literals. A mask other than the
@@ -214,8 +218,10 @@ pub(crate) fn server_activity_call_reasons(
         return Vec::new();
     }
     let of_server = facts.functions.iter().filter_map(|name| name.strip_prefix("pg_catalog."));
+    let hides_scans = hides_scan_counters(masks);
     let telling = of_server.filter(|name| {
         builtin_functions::classify_disclosure(catalog, name) != FunctionDisclosure::Nothing
+            || (hides_scans && matches!(*name, "pg_stat_get_numscans" | "pg_stat_get_lastscan"))
     });
     telling.map(|name| OpaqueReason::UntrustedFunction(name.to_owned())).collect()
 }
