@@ -6,7 +6,7 @@
 use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, Relation};
 
-use crate::routines::body_tokens::{has_row_star, has_token, neighbor, tokenize};
+use crate::routines::body_tokens::{has_row_star, has_token, neighbor};
 use crate::routines::trigger_reads::CodeIndex;
 
 /// Columns that a trigger writes, and the tokens of the written values.
@@ -90,7 +90,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
     }
 
     /// Returns the relations that the name at token `start` may refer to, and the index after the
-    /// name. For a view, includes the relations that it reads.
+    /// name.
     fn resolve_relations_at_token(
         &self,
         statement: &[String],
@@ -114,16 +114,6 @@ impl<'t> TriggerBodyScan<'_, 't> {
         if relations.is_empty() && is_dynamic {
             relations = self.guess_dynamic_sql_targets(statement);
         }
-
-        // A write to a view may reach any relation that its definition names.
-        let mut base_relations = Vec::new();
-        for relation in &relations {
-            let Some(definition) = &relation.definition else { continue };
-            let words = tokenize(definition);
-            let is_named = |base: &str| words.iter().any(|word| word == base);
-            base_relations.extend(self.relations_matching(is_named));
-        }
-        relations.extend(base_relations);
 
         (relations, name_index + 1)
     }
@@ -202,13 +192,14 @@ impl<'t> TriggerBodyScan<'_, 't> {
                 }
             } else {
                 // The positions are unknown, so the whole statement is the source of every column.
+                let is_shifted = has_trigger_row_star(source) && !self.fits_by_position(relation);
                 for name in &names {
                     let is_field = source.windows(2).any(|pair| pair == [".", name]);
                     let is_copied = has_row_star(source) || is_dynamic && is_field;
                     writes.push(StoredColumns {
                         columns: columns_matching(relation, |column| column == name),
                         source_tokens: statement,
-                        by_name: is_copied && column_list.is_none(),
+                        by_name: is_copied && !is_shifted && column_list.is_none(),
                         statement,
                     });
                 }
@@ -218,6 +209,15 @@ impl<'t> TriggerBodyScan<'_, 't> {
                 writes.extend(set_clause_columns(relation, set_clause, statement));
             }
         }
+    }
+
+    /// Returns true if the trigger's row can be inserted into `target` so that all columns with a namesake land in it.
+    fn fits_by_position(&self, target: &Relation) -> bool {
+        let row = &self.trigger_table.columns;
+        target.columns.windows(row.len().max(1)).any(|landings| {
+            let mut pairs = row.iter().zip(landings);
+            pairs.all(|(it, landing)| it.name == landing.name || target.column(&it.name).is_none())
+        })
     }
 
     /// Returns the tokens that follow the `DO UPDATE` of an upsert, if there is one.
@@ -253,6 +253,16 @@ impl<'t> TriggerBodyScan<'_, 't> {
             found.extend(set_clause_columns(relation, rest, statement));
         }
     }
+}
+
+/// Returns true if `tokens` have `NEW.*` or `OLD.*`, and not as a function's only argument.
+fn has_trigger_row_star(tokens: &[String]) -> bool {
+    (0..tokens.len()).any(|at| {
+        let is_argument = neighbor(tokens, at, -1) == "(" && neighbor(tokens, at, -2) != "values";
+        matches!(neighbor(tokens, at, 0), "new" | "old")
+            && neighbor(tokens, at, 2) == "*"
+            && !is_argument
+    })
 }
 
 /// Returns the columns that a SET clause in `rest`, a part of `statement`, assigns.

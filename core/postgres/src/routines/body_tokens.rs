@@ -27,6 +27,7 @@ pub(super) fn tokenize(text: &str) -> Vec<String> {
 
     let has_execute = |tokens: &[Scanned<'_>]| tokens.iter().any(|it| it.token == "execute");
     let is_dynamic_body = has_execute(&scanned);
+    let mut fragments = Vec::new();
     for statement in scanned.split(|it| it.token == ";") {
         if !has_execute(statement) {
             tokens.extend(statement.iter().map(|it| it.token.clone()));
@@ -34,28 +35,49 @@ pub(super) fn tokenize(text: &str) -> Vec<String> {
         }
 
         let strings = statement.iter().filter_map(|it| it.string);
-        let string_words: Vec<String> = strings.flat_map(split_words).collect();
+        let string_words: Vec<String> = strings.flat_map(words_of_string).collect();
         if has_execute(statement) || may_hold_sql(statement, &string_words) {
             for it in statement {
-                tokens.extend(it.string.map_or_else(|| vec![it.token.clone()], split_words));
+                tokens.extend(it.string.map_or_else(|| vec![it.token.clone()], words_of_string));
             }
             tokens.extend(["execute", ";"].map(String::from));
         } else if is_dynamic_body {
             // Any string may be a part of the SQL that another statement runs.
             tokens.extend(string_words);
             tokens.push(";".to_owned());
+            if !is_message(statement) {
+                fragments
+                    .extend(statement.iter().filter_map(|it| it.string).flat_map(words_of_string));
+            }
         }
+    }
+
+    // Those parts may form a command only together.
+    if has_write_command(&fragments) {
+        tokens.extend(fragments);
+        tokens.extend(["execute", ";"].map(String::from));
     }
     tokens
 }
 
+/// Splits a string constant into words. An escaped line break separates them too.
+fn words_of_string(constant: &str) -> Vec<String> {
+    split_words(&constant.replace("\\n", " ").replace("\\r", " ").replace("\\t", " "))
+}
+
 /// Returns true if the strings of a statement look like SQL, or go to a function that runs SQL.
 fn may_hold_sql(statement: &[Scanned<'_>], string_words: &[String]) -> bool {
-    const COMMANDS: [[&str; 2]; 3] = [["insert", "into"], ["merge", "into"], ["update", "set"]];
-    let has_command = COMMANDS.iter().any(|it| it.iter().all(|word| has_token(string_words, word)));
-    let is_message = statement.iter().any(|it| it.token == "raise");
+    has_write_command(string_words) && !is_message(statement)
+        || statement.iter().any(|it| runs_sql(&it.token))
+}
 
-    has_command && !is_message || statement.iter().any(|it| runs_sql(&it.token))
+fn has_write_command(words: &[String]) -> bool {
+    const COMMANDS: [[&str; 2]; 3] = [["insert", "into"], ["merge", "into"], ["update", "set"]];
+    COMMANDS.iter().any(|command| command.iter().all(|word| has_token(words, word)))
+}
+
+fn is_message(statement: &[Scanned<'_>]) -> bool {
+    statement.iter().any(|it| it.token == "raise")
 }
 
 /// Returns true for a function that reads the query or the table that a string names.

@@ -20,6 +20,7 @@ use crate::lineage::{self, ViewExpansion};
 use crate::names::search_path::NameContext;
 use crate::routines::audit_triggers::{StoredColumns, TriggerBodyScan};
 use crate::routines::body_tokens::{is_word, neighbor, tokenize};
+use crate::routines::shared_columns::SharedColumns;
 use crate::routines::trigger_reads::{CodeIndex, TriggerReads};
 use crate::syntax_tree::parse;
 
@@ -42,6 +43,7 @@ fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
     let mut walk = Analyzer::new(catalog, &names, None);
     let Analyzer { code, resolver, script, .. } = &mut walk;
     let index = OnceCell::new();
+    let mut shared = SharedColumns::new(catalog);
     for hook in &implicit_code.hooks {
         match hook.event {
             HookEvent::Default | HookEvent::Generated | HookEvent::Virtual => {
@@ -49,7 +51,7 @@ fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
             }
             HookEvent::Trigger => {
                 let index = index.get_or_init(|| CodeIndex::new(catalog));
-                add_trigger_sources(index, hook, &mut derived);
+                add_trigger_sources(index, &mut shared, hook, &mut derived);
             }
             _ => {}
         }
@@ -107,6 +109,7 @@ fn add_matview_sources(catalog: &Catalog, view: &Relation, found: &mut BTreeSet<
 /// its value may come from. A column that is filled from sensitive data is sensitive too.
 fn add_trigger_sources(
     index: &CodeIndex<'_>,
+    shared: &mut SharedColumns<'_>,
     hook: &RelationHook,
     derived: &mut BTreeSet<DerivedColumn>,
 ) {
@@ -132,10 +135,32 @@ fn add_trigger_sources(
     let arguments = hook.arguments.as_slice();
     let reads = TriggerReads::new(index, relation, &tokens, arguments);
     let scan = TriggerBodyScan { catalog, trigger_table: relation, arguments, tokens: &tokens };
+    let mut copies = BTreeSet::new();
     for write in scan.written_columns(index) {
-        add_written_column_sources(&write, &reads, derived);
+        add_written_column_sources(&write, &reads, &mut copies);
     }
-    add_new_row_sources(relation, &tokens, &reads, derived);
+    for copy in copies {
+        shared.add_through_views(copy, derived);
+    }
+
+    let mut assignments = assignments_to_new(&tokens);
+    if may_replace_row(catalog, hook) {
+        assignments.extend(built_rows(&tokens));
+    }
+    for filled in new_row_sources(&assignments, &reads) {
+        shared.add_with_relatives(filled, derived);
+    }
+}
+
+/// Returns true if PostgreSQL may store the row that the trigger returns.
+fn may_replace_row(catalog: &Catalog, hook: &RelationHook) -> bool {
+    const BEFORE_EACH_ROW: u8 = 0b11;
+    const DISABLED: u8 = 0;
+
+    let triggers = catalog.implicit_code().triggers.get(&hook.relation).into_iter().flatten();
+    triggers
+        .filter(|trigger| trigger.function == hook.function)
+        .any(|it| it.kinds == DISABLED || it.kinds & BEFORE_EACH_ROW == BEFORE_EACH_ROW)
 }
 
 /// Adds the columns that a statement of a trigger writes.
@@ -163,14 +188,14 @@ fn add_written_column_sources(
     }
 }
 
-/// Adds the columns of NEW that the `body` of a trigger on `table` assigns.
-fn add_new_row_sources(
-    table: &Relation,
-    body: &[String],
+/// Returns the columns of NEW that a trigger's `assignments` fill, with their sources.
+fn new_row_sources(
+    assignments: &[TriggerAssignment<'_>],
     reads: &TriggerReads<'_, '_>,
-    derived: &mut BTreeSet<DerivedColumn>,
-) {
-    for TriggerAssignment { target, tokens: value } in assignments_to_new(body) {
+) -> BTreeSet<DerivedColumn> {
+    let table = reads.table;
+    let mut derived = BTreeSet::new();
+    for TriggerAssignment { target, tokens: value } in assignments {
         let sources = reads.sources_of(value, value);
         for assigned in &table.columns {
             // An assignment without a target column assigns the whole row.
@@ -183,6 +208,7 @@ fn add_new_row_sources(
             }
         }
     }
+    derived
 }
 
 struct TriggerAssignment<'a> {
@@ -205,13 +231,63 @@ fn assignments_to_new(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
     let mut assignments = Vec::new();
     for statement in tokens.split(|token| token == ";") {
         for (index, token) in statement.iter().enumerate() {
-            if token == "new" || other_names.contains(token) && neighbor(statement, index, 1) == "."
-            {
+            // A column of OLD can serve as a variable.
+            let is_row = token == "old" || other_names.contains(token);
+            if token == "new" || is_row && neighbor(statement, index, 1) == "." {
                 assignments.extend(assignment_at(statement, index));
             }
         }
     }
     assignments
+}
+
+/// Returns the values, other than NEW and OLD themselves, that a trigger returns directly or through a variable.
+fn built_rows(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
+    let statements = || tokens.split(|token| token == ";");
+
+    let mut rows = Vec::new();
+    for statement in statements() {
+        let Some(keyword) = statement.iter().position(|token| token == "return") else { continue };
+        let value = statement.get(keyword + 1..).unwrap_or_default();
+        let [variable] = value else {
+            rows.push(TriggerAssignment { target: None, tokens: value });
+            continue;
+        };
+
+        for other in statements() {
+            let uses = (0..other.len()).filter(|at| neighbor(other, *at, 0) == variable);
+            let assignments =
+                uses.filter_map(|at| assignment_at(other, at).or(initial_value_at(other, at)));
+            rows.extend(assignments.filter(|it| it.target.is_none()));
+        }
+    }
+
+    rows.retain(|row| !only_chooses_trigger_row(row.tokens));
+    rows
+}
+
+/// Returns the initial value of the variable at token `index`, if `statement` declares it with one.
+fn initial_value_at(statement: &[String], index: usize) -> Option<TriggerAssignment<'_>> {
+    let is_declared = matches!(neighbor(statement, index, -1), "" | "declare");
+    if !is_declared || !is_word(neighbor(statement, index, 1)) {
+        return None;
+    }
+    let operator = statement.iter().position(|it| matches!(it.as_str(), ":=" | "=" | "default"))?;
+    Some(TriggerAssignment { target: None, tokens: statement.get(operator + 1..)? })
+}
+
+/// Returns true for a value such as `COALESCE(NEW, OLD)`, or a CASE whose results are NEW, OLD and NULL.
+fn only_chooses_trigger_row(value: &[String]) -> bool {
+    let mut is_in_condition = false;
+    value.iter().all(|token| {
+        match token.as_str() {
+            "case" | "when" => is_in_condition = true,
+            "then" => is_in_condition = false,
+            "new" | "old" | "null" | "coalesce" | "else" | "end" | "(" | ")" | "," => {}
+            _ => return is_in_condition,
+        }
+        true
+    })
 }
 
 /// Returns the assignment whose target is the NEW at token `index` of `statement`, if there is one.

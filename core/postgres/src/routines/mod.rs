@@ -14,6 +14,7 @@ pub(crate) mod plpgsql;
 pub(crate) mod plpgsql_facts;
 pub(crate) mod raised_messages;
 pub(crate) mod refcursors;
+mod shared_columns;
 pub(crate) mod skipped_calls;
 pub(crate) mod special_calls;
 pub(crate) mod trigger_events;

@@ -168,6 +168,8 @@ pub(super) struct TriggerReads<'i, 'c> {
     all: BTreeSet<SourceColumn>,
     /// True if the trigger may store a value in a setting, from which any function can read it.
     changes_settings: bool,
+    /// True if the trigger creates a table, whose columns the catalog does not have.
+    creates_table: bool,
 }
 
 impl<'i, 'c> TriggerReads<'i, 'c> {
@@ -179,7 +181,9 @@ impl<'i, 'c> TriggerReads<'i, 'c> {
     ) -> Self {
         let variables = declared_variables(body);
         let all = BTreeSet::new();
-        let mut reads = Self { index, table, variables, all, changes_settings: false };
+        let creates_table = has_token(body, "create") && has_token(body, "table");
+        let mut reads =
+            Self { index, table, variables, all, changes_settings: false, creates_table };
 
         // Dynamic SQL can take its names from the trigger's arguments.
         let mut tokens = body.to_vec();
@@ -261,11 +265,12 @@ impl<'i, 'c> TriggerReads<'i, 'c> {
         if is_of_trigger_row {
             return has_column(self.table, word);
         }
-        if previous == "." {
-            return is_column;
-        }
+        // A block's label can qualify a variable.
         if self.variables.contains(word) {
             return false;
+        }
+        if previous == "." {
+            return is_column;
         }
 
         let is_type = matches!(previous, "::" | "as") || next == STRING;
@@ -281,7 +286,8 @@ impl<'i, 'c> TriggerReads<'i, 'c> {
         let has_nested_source = from_clause.take_while(|it| *it != "where").any(|it| it == "(");
         let queries = statement.iter().filter(|token| *token == "select").count();
         let is_update = has_token(statement, "update");
-        if has_nested_source || queries > usize::from(!is_update) || has_token(statement, "with") {
+        let may_rename = has_nested_source || has_token(statement, "with") || self.creates_table;
+        if may_rename || queries > usize::from(!is_update) {
             return Vec::new();
         }
 
@@ -302,7 +308,7 @@ impl<'i, 'c> TriggerReads<'i, 'c> {
     /// Returns true if `body` reads whole rows of a relation that the catalog does not have.
     fn reads_whole_transition_row(&self, body: &[String]) -> bool {
         body.iter().enumerate().any(|(index, name)| {
-            let is_unknown_relation = matches!(neighbor(body, index, -1), "from" | "join")
+            let is_unknown_relation = starts_from_item(body, index)
                 && neighbor(body, index, -2) != "distinct"
                 && !matches!(neighbor(body, index, 1), "(" | ".")
                 && is_word(name)
@@ -338,6 +344,21 @@ fn is_relation_position(tokens: &[String], index: usize) -> bool {
     let is_field =
         neighbor(tokens, index, -1) == "." && is_trigger_row(neighbor(tokens, index, -2));
     !is_qualifier && !is_field
+}
+
+/// Returns true if token `index` follows FROM, JOIN, or a comma between the items of a FROM clause.
+fn starts_from_item(tokens: &[String], index: usize) -> bool {
+    match neighbor(tokens, index, -1) {
+        "from" | "join" => true,
+        "," => {
+            let before = tokens.get(..index).unwrap_or_default().iter().rev();
+            let mut boundaries = before.filter(|it| {
+                matches!(it.as_str(), "from" | "(" | ")" | ";") || is_listed(CLAUSE_WORDS, it)
+            });
+            boundaries.next().is_some_and(|word| word == "from")
+        }
+        _ => false,
+    }
 }
 
 fn is_insert_target(tokens: &[String], index: usize) -> bool {

@@ -159,3 +159,69 @@ fn only_the_columns_that_can_receive_a_value_derive_from_it() {
         ]
     );
 }
+
+/// Each trigger body, with the event of its trigger, copies `people.ssn` to `copy.v`.
+const INDIRECT_COPIES: [(&str, &str); 14] = [
+    ("INSTEAD OF UPDATE ON renaming", "INSERT INTO copy (id, v) VALUES (OLD.id, OLD.number)"),
+    ("AFTER UPDATE ON people", "INSERT INTO outer_copy (w) VALUES (NEW.ssn)"),
+    ("AFTER UPDATE ON people_1", "INSERT INTO copy (v) VALUES (NEW.ssn)"),
+    ("AFTER UPDATE ON people", "INSERT INTO copy SELECT NEW.*"),
+    ("AFTER UPDATE ON people", "EXECUTE E'\\nINSERT INTO copy (v) VALUES ($1)' USING NEW.ssn"),
+    (
+        "AFTER UPDATE ON people",
+        "DECLARE q text := 'UPDATE copy '; BEGIN q := q || 'SET v = $1'; EXECUTE q USING NEW.ssn; END",
+    ),
+    (
+        "AFTER UPDATE ON people",
+        "CREATE TEMP TABLE x AS SELECT NEW.ssn AS k; INSERT INTO copy (v) SELECT k FROM x",
+    ),
+    (
+        "AFTER UPDATE ON people",
+        "<<b>> DECLARE k text := NEW.ssn; BEGIN INSERT INTO copy (v) SELECT b.k FROM people; END",
+    ),
+    ("AFTER UPDATE ON people", "INSERT INTO copy (v) SELECT to_jsonb(n) FROM o, n"),
+    ("BEFORE INSERT ON copy", "RETURN filled(NEW)"),
+    ("BEFORE INSERT ON copy", "DECLARE r copy := filled(NEW); BEGIN RETURN r; END"),
+    ("BEFORE INSERT ON copy", "RETURN ROW(1, '', (SELECT ssn FROM people))"),
+    ("BEFORE INSERT ON copy", "DECLARE r copy; BEGIN r := filled(NEW); RETURN r; END"),
+    ("BEFORE INSERT ON copy", "DECLARE r copy; BEGIN SELECT * INTO r FROM people; RETURN r; END"),
+];
+
+/// These read `people.ssn`, and store it nowhere.
+const NO_COPIES: [(&str, &str); 4] = [
+    ("BEFORE INSERT ON copy", "PERFORM ssn FROM people; RETURN COALESCE(NEW, OLD)"),
+    ("BEFORE UPDATE ON people", "RETURN CASE WHEN NEW.ssn = '' THEN OLD ELSE NEW END"),
+    ("BEFORE UPDATE ON people", "DECLARE r record := NEW; BEGIN PERFORM r.ssn; RETURN r; END"),
+    ("AFTER INSERT ON copy", "RETURN filled(NEW)"),
+];
+
+#[test]
+fn copies_through_views_partitions_and_returned_rows_are_detected() {
+    let server = PostgresServer::start();
+    let schema = "
+        CREATE TABLE people (id int, ssn text, k text) PARTITION BY RANGE (id);
+        CREATE TABLE people_1 PARTITION OF people DEFAULT;
+        CREATE VIEW renaming AS SELECT id, ssn AS number FROM people;
+        CREATE TABLE copy (id int, k text, v text);
+        CREATE VIEW inner_copy AS SELECT v AS w FROM copy;
+        CREATE VIEW outer_copy AS SELECT w FROM inner_copy;
+        CREATE FUNCTION filled(r copy) RETURNS copy LANGUAGE sql AS 'SELECT r.id, r.k, ssn FROM people';";
+    assert_eq!(server.run_script(schema), "");
+
+    let find_copies = |(event, body): (&str, &str)| {
+        let script = format!(
+            "SET client_min_messages = warning; DROP FUNCTION IF EXISTS f CASCADE;
+             CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NEW; END $$;
+             CREATE TRIGGER t {event} FOR EACH ROW EXECUTE FUNCTION f();"
+        );
+        assert_eq!(server.run_script(&script), "");
+        columns_derived_from_ssn(&server)
+    };
+    for case in INDIRECT_COPIES {
+        assert!(find_copies(case).contains("copy.v"), "{case:?}");
+    }
+    assert!(find_copies(("AFTER UPDATE ON people", "OLD.k := NEW.ssn")).contains("people.k"));
+    for case in NO_COPIES {
+        assert_eq!(find_copies(case), BTreeSet::new(), "{case:?}");
+    }
+}
