@@ -156,6 +156,27 @@ def test_the_grants_follow_new_and_renamed_columns(dev):
     direct(dev, "DROP TABLE staff")
 
 
+def test_a_column_that_only_its_name_reveals_keeps_its_mask_when_it_is_renamed(dev):
+    direct(dev, "CREATE TABLE crew (id int PRIMARY KEY, salary int, floor int)",
+           "INSERT INTO crew VALUES " + ", ".join(f"({n}, {50000 + n}, 3)" for n in range(30)))
+
+    def first_row(sql):
+        with connect(dev) as dana:
+            reply = dana.query(sql + " WHERE id = 1")
+        return reply.rows and reply.rows[0]
+
+    until("the new table", lambda: first_row("SELECT salary, floor FROM crew") == ("0", "3"), interval=0.2)
+    # `level` is the control: once it is readable, the table has been classified again.
+    direct(dev, "ALTER TABLE crew RENAME COLUMN salary TO n, RENAME COLUMN floor TO level")
+    until("the new names", lambda: first_row("SELECT level FROM crew") == ("3",), interval=0.2)
+    assert first_row("SELECT n FROM crew") == ("0",)
+
+    direct(dev, "RENAME TABLE crew TO roster")
+    until("the new name", lambda: first_row("SELECT id FROM roster") and readable(dev, "app_writer", "roster") == {"id", "level"}, interval=0.2)
+    assert first_row("SELECT n, level FROM roster") == ("0", "3")
+    direct(dev, "DROP TABLE roster")
+
+
 def test_a_grant_that_somebody_added_is_revoked_at_the_next_login(dev, root):
     root.rows("GRANT SELECT ON people TO app_writer")
     assert "ssn" in readable(dev, "app_writer"), "control"

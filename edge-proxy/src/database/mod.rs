@@ -11,6 +11,7 @@ pub(crate) mod role_setup;
 pub(crate) mod sample;
 pub(crate) mod sampler_task;
 pub(crate) mod table_growth;
+pub(crate) mod tag_keeper;
 pub(crate) mod view_publisher;
 pub(crate) mod watch;
 

@@ -10,6 +10,7 @@ use writ_model::Catalog;
 
 use super::DatabaseView;
 use super::sampler_task::TableSamplerHandle;
+use super::tag_keeper::TagKeeper;
 
 /// The maximum time that a new catalog waits for its new tables to be sampled. The session that
 /// created them is waiting, and others may be too.
@@ -22,6 +23,7 @@ const FIRST_SAMPLING_WAIT_MAX: Duration = Duration::from_secs(4);
 /// The sampler of one database, and the sender of its views.
 pub(crate) struct ViewPublisher {
     pub(crate) sampler: TableSamplerHandle,
+    tag_keeper: TagKeeper,
     /// The findings' change counter at the time of the published view.
     findings_revision: u64,
     views: watch::Sender<Option<Arc<DatabaseView>>>,
@@ -30,9 +32,10 @@ pub(crate) struct ViewPublisher {
 impl ViewPublisher {
     pub(crate) fn new(
         sampler: TableSamplerHandle,
+        tag_keeper: TagKeeper,
         views: watch::Sender<Option<Arc<DatabaseView>>>,
     ) -> Self {
-        Self { sampler, findings_revision: 0, views }
+        Self { sampler, tag_keeper, findings_revision: 0, views }
     }
 
     /// Returns the published view.
@@ -71,6 +74,7 @@ impl ViewPublisher {
 
         self.findings_revision = revision;
         let (mut findings, is_classified) = self.sampler.findings_for(&catalog);
+        self.tag_keeper.add_kept_tags(previous.as_deref(), &catalog, &mut findings);
         // A column that a foreign key links to a sensitive column is sensitive too.
         propagate_tags(&mut findings, &catalog);
 

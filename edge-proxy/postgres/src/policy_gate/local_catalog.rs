@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use writ_decision::SensitiveColumns;
+use writ_decision::kept_tags::{columns_with_lost_sources, tags_of_copies};
 use writ_model::{Catalog, Relation, Timestamp};
 use writ_postgres::decision::sensitive_columns;
 use writ_postgres::derived_columns;
@@ -60,9 +61,15 @@ impl SessionLocalCatalog {
         // own data. Those that other sessions have just created count as unclassified.
         let renamed_columns = state.known_columns.follow_renames(shared_catalog, &catalog);
         let known_columns = renamed_columns.as_ref().unwrap_or(&state.known_columns);
-        let tagged = sensitive_columns(&catalog, known_columns, is_created_here);
-        // Also mark the text that outsiders can write, and the columns that are derived from it.
         let derived = derived_columns(&catalog);
+        let shared_sensitive = state.sensitive_column_set();
+        let mut tagged = Vec::new();
+        if !columns_with_lost_sources(&state.derived, &derived).is_empty() {
+            tagged = tags_of_copies(&state.derived, shared_catalog, shared_sensitive, &catalog);
+        }
+        tagged.extend(sensitive_columns(&catalog, known_columns, is_created_here));
+
+        // Also mark the text that outsiders can write, and the columns that are derived from it.
         let sensitive = SensitiveColumns::new(tagged).with_untrusted_text_columns(
             &catalog,
             known_columns,

@@ -27,6 +27,7 @@ use self::served::{ServedDatabase, rebuild_state, rebuild_state_on_catalog_chang
 use self::templates::template_from_proto;
 use crate::database::census::record_census_end;
 use crate::database::classifier::{SensitiveValueDetector, column_classifier};
+use crate::database::tag_keeper::ClassificationInputs;
 use crate::database::{CensusPorts, ColumnClassifierFn};
 use crate::telemetry::metrics::EdgeMetrics;
 use crate::upstream::CredentialSources;
@@ -50,7 +51,6 @@ pub(crate) type DatabaseFactory = fn(&DatabaseSetup<'_>) -> Arc<dyn ServedDataba
 pub(crate) struct DatabaseSetup<'a> {
     pub(crate) database: Database,
     pub(crate) credentials: Arc<CredentialSources>,
-    pub(crate) classifier: ColumnClassifierFn,
     pub(crate) clock: Clock,
     pub(crate) census: Option<CensusPorts>,
     /// The time without clients after which the edge disconnects.
@@ -60,6 +60,19 @@ pub(crate) struct DatabaseSetup<'a> {
     /// The directory in which override bindings are persisted.
     pub(crate) override_bindings_dir: Option<PathBuf>,
     registry: &'a DatabaseRegistry,
+}
+
+impl DatabaseSetup<'_> {
+    /// Returns the classifier, and a reader of the configured classifications that follows their changes.
+    pub(crate) fn classification_inputs(&self) -> ClassificationInputs {
+        let applied = Arc::clone(&self.registry.applied);
+        let name = self.database.name.clone();
+        let configured = Box::new(move || {
+            let config = applied.lock().as_ref().map(|it| Arc::clone(&it.config));
+            config.and_then(|it| it.classifications.get(&name).cloned()).unwrap_or_default()
+        });
+        ClassificationInputs { classifier: Arc::clone(&self.registry.classify), configured }
+    }
 }
 
 /// The configuration and compiled policies of one epoch, shared by all databases.
@@ -201,7 +214,6 @@ impl DatabaseRegistry {
         let served = (self.factory)(&DatabaseSetup {
             database,
             credentials: Arc::clone(&self.credentials),
-            classifier: Arc::clone(&self.classify),
             clock: Arc::clone(&self.clock),
             census: census.map(|(ports, _)| ports.clone()),
             idle_after: census.and_then(|(_, settings)| settings.idle_timeout_for(&name)),

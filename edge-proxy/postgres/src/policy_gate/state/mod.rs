@@ -11,6 +11,7 @@ use writ_enforcement::cache::{DECISION_OVERHEAD_BYTES, DecisionCache};
 use writ_enforcement::disclosure::DisclosureScope;
 use writ_enforcement::{Authorization, ConnectCache, ConnectingClient, EngineState, PolicyInputs};
 use writ_model::config::{Database, EdgeConfig, Environment, LoginKind};
+use writ_model::lineage::DerivedColumn;
 use writ_model::mask::DeclaredView;
 use writ_model::{BasisDigest, Catalog, ColumnMasks, Denial, StatementFacts, Timestamp};
 use writ_policy::{ColumnSensitivity, Policies};
@@ -57,6 +58,8 @@ pub struct DatabaseState {
     /// Names that recently referred to a different object.
     recent_renames: RecentRenames,
     sensitive: SensitiveColumns,
+    /// The columns that are filled from others, sorted.
+    pub(super) derived: Vec<DerivedColumn>,
     scope_cache: Arc<ScopeCache>,
     connect_cache: ConnectCache,
 }
@@ -100,6 +103,7 @@ impl DatabaseState {
             catalog_changed_at: Timestamp(0),
             recent_renames: RecentRenames::default(),
             sensitive,
+            derived,
             scope_cache: Arc::default(),
             connect_cache: ConnectCache::default(),
         }

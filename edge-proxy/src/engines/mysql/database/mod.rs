@@ -16,6 +16,7 @@ use writ_edge_mysql::CatalogSnapshot;
 use writ_edge_mysql::gate::state::ServerDescription;
 use writ_model::Catalog;
 use writ_model::config::Database;
+use writ_model::lineage::generated_columns;
 use writ_mysql::ServerVersion;
 use writ_mysql::catalog::{
     CatalogListing, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
@@ -26,9 +27,10 @@ use self::row_peaks::RowPeaks;
 use super::upstream::{MysqlConnection, MysqlQueryError};
 use crate::database::sample::ClassifierFailed;
 use crate::database::sampler_task::TableSamplerHandle;
+use crate::database::tag_keeper::{ClassificationInputs, TagKeeper, TagSources};
 use crate::database::view_publisher::ViewPublisher;
 use crate::database::watch::{CatalogSource, ServerObservations};
-use crate::database::{ColumnClassifierFn, DatabaseView, DatabaseWatch};
+use crate::database::{DatabaseView, DatabaseWatch};
 use crate::upstream::{ConnectError, ConnectTarget, CredentialSources};
 
 /// The pause after a poll, as a multiple of its duration. The polls take at most 5 % of one core of the server.
@@ -264,15 +266,20 @@ impl CatalogSource for MysqlCatalogSource {
 fn start_watching(
     database: Database,
     credentials: Arc<CredentialSources>,
-    classifier: ColumnClassifierFn,
+    classification: ClassificationInputs,
     clock: Clock,
     idle_after: Option<Duration>,
 ) -> DatabaseWatch {
+    let ClassificationInputs { classifier, configured } = classification;
     let sampler = TableSamplerHandle::start::<sample::MysqlSampler>(
         database.clone(),
         Arc::clone(&credentials),
         classifier,
     );
+
+    let derived_columns = |it: &Catalog| Vec::from_iter(generated_columns(it.implicit_code()));
+    let tag_keeper =
+        TagKeeper::new(configured, TagSources { derived_columns, has_stable_ids: false });
 
     DatabaseWatch::spawn(database.name.clone(), idle_after, |views, observations| {
         MysqlCatalogSource {
@@ -284,7 +291,7 @@ fn start_watching(
             sizes_checked_at: Instant::now(),
             peaks: RowPeaks::default(),
             poll_duration: Duration::ZERO,
-            views: ViewPublisher::new(sampler, views),
+            views: ViewPublisher::new(sampler, tag_keeper, views),
             observations,
         }
     })

@@ -35,7 +35,7 @@ impl MysqlDatabase {
         let watcher = start_watching(
             setup.database.clone(),
             Arc::clone(&setup.credentials),
-            Arc::clone(&setup.classifier),
+            setup.classification_inputs(),
             Arc::clone(&setup.clock),
             setup.idle_after,
         );
@@ -80,7 +80,7 @@ impl ServedDatabase for MysqlDatabase {
     ) {
         let Some(server) = view.engine_details.downcast_ref::<ServerDescription>() else { return };
 
-        // Tables have no ids, so a classification stays with the name.
+        // Tables have no ids, so an override stays with the name.
         let known = KnownColumns::new(configured, &view.findings);
         let state = MysqlDatabaseState::new(
             Arc::clone(&applied.config),

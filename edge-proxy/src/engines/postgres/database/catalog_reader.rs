@@ -13,6 +13,7 @@ use writ_edge_postgres::catalog::{
 use writ_model::Catalog;
 use writ_model::config::Database;
 use writ_node::Clock;
+use writ_postgres::derived_columns;
 
 use super::census::ServerCensus;
 use super::roles::{FollowedRoles, grants};
@@ -20,11 +21,12 @@ use super::{
     CATALOG_TIMEOUT, PostgresReadError, READER_CONNECT_LIMITS, expect_single_text_value,
     open_internal_connection, run_query,
 };
+use crate::database::DatabaseView;
 use crate::database::census::CensusPorts;
 use crate::database::sampler_task::TableSamplerHandle;
+use crate::database::tag_keeper::{ClassificationInputs, TagKeeper, TagSources};
 use crate::database::view_publisher::ViewPublisher;
 use crate::database::watch::{CatalogSource, DatabaseWatch, ServerObservations};
-use crate::database::{ColumnClassifierFn, DatabaseView};
 use crate::engines::postgres::upstream::{QueryError, UpstreamConnection};
 use crate::upstream::{ConnectTarget, CredentialSources};
 
@@ -285,11 +287,14 @@ pub(super) fn start_watching(
     database: Database,
     followed_roles: FollowedRoles,
     credentials: Arc<CredentialSources>,
-    classifier: ColumnClassifierFn,
+    classification: ClassificationInputs,
     clock: Clock,
     census: Option<CensusPorts>,
     idle_after: Option<Duration>,
 ) -> DatabaseWatch {
+    let ClassificationInputs { classifier, configured } = classification;
+    let tag_keeper =
+        TagKeeper::new(configured, TagSources { derived_columns, has_stable_ids: true });
     let sampler = TableSamplerHandle::start::<UpstreamConnection>(
         database.clone(),
         Arc::clone(&credentials),
@@ -308,7 +313,7 @@ pub(super) fn start_watching(
             fingerprint: String::new(),
             built_ins_fingerprint: String::new(),
             unread: DefinitionOids::default(),
-            views: ViewPublisher::new(sampler, publish),
+            views: ViewPublisher::new(sampler, tag_keeper, publish),
             followed_roles,
             grants: grants::RoleStates::new(),
             observations,

@@ -47,7 +47,7 @@ impl PostgresDatabase {
             setup.database.clone(),
             followed_roles.clone(),
             Arc::clone(&setup.credentials),
-            Arc::clone(&setup.classifier),
+            setup.classification_inputs(),
             Arc::clone(&setup.clock),
             setup.census.clone(),
             setup.idle_after,

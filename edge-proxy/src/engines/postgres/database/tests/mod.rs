@@ -18,6 +18,7 @@ use super::catalog_reader::start_watching;
 use super::sample::row_counts::read_row_statistics;
 use super::*;
 use crate::database::sample::{DatabaseFindings, sample_due_tables};
+use crate::database::tag_keeper::ClassificationInputs;
 use crate::database::{
     ColumnClassifierFn, DatabaseView, DatabaseWatch, SampledColumn, TableSample,
 };
@@ -178,7 +179,7 @@ fn watch(database: Database, classifier: ColumnClassifierFn) -> DatabaseWatch {
         database,
         Default::default(),
         Arc::clone(&UNRESTRICTED_SOURCES),
-        classifier,
+        ClassificationInputs { classifier, configured: Box::new(Vec::new) },
         Arc::new(now),
         None,
         None,

@@ -1,0 +1,59 @@
+"""A column keeps its tag after the cause of the tag has gone, because it still has the data (E3)."""
+
+import json
+
+import psycopg
+import pytest
+
+from masking.test_right_answers import outcome
+from testkit.dev import until
+
+pytestmark = pytest.mark.timeout(240)
+
+SALARY = "50001"
+
+
+@pytest.fixture(scope="module")
+def dev(new_dev):
+    dev = new_dev().start()
+    dev.direct("""
+        CREATE TABLE staff (id int PRIMARY KEY, salary int, floor int);
+        CREATE TABLE history (id int, n int, m int);
+        CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO history VALUES (NEW.id, NEW.salary, NEW.floor); RETURN NEW; END';
+        CREATE TRIGGER keep AFTER INSERT ON staff FOR EACH ROW EXECUTE FUNCTION keep();
+        INSERT INTO staff SELECT n, 50000 + n, 3 FROM generate_series(1, 200) n""")
+    until("the copy's mask", lambda: outcome(dev, "SELECT n, m FROM history WHERE id = 1") == "|3", interval=0.2)
+    return dev
+
+
+def classification(dev, column):
+    rows = json.loads(dev.writ("databases", "classify", "shop", "--all", "--json", token="ADMIN").stdout)
+    return next((row["holds"] for row in rows if row["column"] == column), None)
+
+
+def test_a_copy_stays_masked_in_the_transaction_that_drops_its_trigger(dev):
+    dev.writ("environments", "add", "prod", "--protected", "false", token="ADMIN")
+    until("the main login", lambda: outcome(dev, "SELECT current_user", "DEVELOPER") == "shop_app")
+
+    with psycopg.connect(dev.url("DEVELOPER")) as developer:
+        developer.execute("DROP TRIGGER keep ON staff")
+        assert developer.execute("SELECT n, m FROM history WHERE id = 1").fetchall() == [(0, 3)]
+        developer.rollback()
+
+
+def test_tags_outlast_a_dropped_trigger_a_rename_and_a_restart(dev):
+    dev.direct("DROP TRIGGER keep ON staff; ALTER TABLE staff RENAME salary TO n; CREATE TABLE unrelated AS TABLE history")
+    reads = [f"SELECT n FROM {table} WHERE id = 1" for table in ("history", "staff", "unrelated")]
+
+    # `unrelated` is the control: the classifier does not recognize these values.
+    until("the report", lambda: classification(dev, "public.unrelated.n") == "harmless", interval=0.3)
+    assert [outcome(dev, sql) for sql in reads] == ["", "", SALARY]
+
+    dev.stop()
+    dev.start()
+    dev.direct("CREATE TABLE later AS SELECT 1 AS id")
+    until("the next report", lambda: classification(dev, "public.later.id") == "harmless", interval=0.3)
+    assert [outcome(dev, sql) for sql in reads] == ["", "", SALARY]
+
+    dev.writ("databases", "classify", "shop", "public.history.n", "--harmless", token="ADMIN")
+    until("the override", lambda: outcome(dev, reads[0]) == SALARY)
