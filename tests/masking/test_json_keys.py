@@ -36,6 +36,7 @@ EXACT = [
     """SELECT count(*) FROM replies WHERE body->'decline_code' = '"none"'""",
     "SELECT tag, count(*) FROM replies r, jsonb_array_elements_text(r.body->'tags') tag GROUP BY 1 ORDER BY 1",
     "WITH r AS (SELECT * FROM replies) SELECT count(DISTINCT body->>'decline_code') FROM r",
+    "SELECT xmlelement(name reply, body->>'risk') FROM replies WHERE id = 41",
     "SELECT code, body->>'risk' FROM reply_view WHERE id = 41",
     "SELECT properties->>'device', count(*) FROM visits GROUP BY 1 ORDER BY 1",
 ]
@@ -68,6 +69,7 @@ REFUSED = [
     "WITH r AS (SELECT body AS b FROM replies) SELECT b->>'receipt_email' FROM r",
     "WITH r AS (SELECT body->'buyer' AS b FROM replies) SELECT b->>'risk' FROM r",
     "WITH r AS (SELECT body->'risk' AS b FROM replies) SELECT b->>'new' FROM r",
+    "SELECT xmlelement(name reply, xmlattributes(body->>'receipt_email' AS address)) FROM replies",
     "SELECT address FROM reply_view",
     "SELECT body->>'receipt_email' FROM reply_view",
     "PREPARE lookup (text) AS SELECT body->>$1 FROM replies",

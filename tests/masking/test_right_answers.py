@@ -66,6 +66,8 @@ WRONG = {
     "SELECT email::text FROM customers INTERSECT SELECT 'ann@example.com'": "never equals a real value",
     "SELECT rank() OVER w FROM customers WINDOW w AS (ORDER BY email)": "this computation",
     "SELECT count(*) FROM customers, unnest(ARRAY[email]) e WHERE e LIKE 'a%'": "this computation",
+    "SELECT count(*) FROM customers c, lower(c.email) e WHERE e LIKE '%.org'": "this computation",
+    "SELECT count(*) FROM (SELECT regexp_matches(email, 'org') FROM customers) m": "this computation",
     "SELECT count(*) FROM customers c JOIN short_signups s ON c.email = s.email": "never equal",
     "SELECT count(*) FROM customers JOIN short_signups USING (email)": "never equal",
     "SELECT count(*) FROM customers WHERE email IN (SELECT email FROM short_signups)": "never equal",
@@ -158,12 +160,15 @@ def test_a_mask_chooses_rows_only_if_the_result_shows_it(dev, column):
                 f"SELECT id FROM customers ORDER BY {column} FETCH FIRST 3 ROWS ONLY",
                 f"SELECT DISTINCT ON (id % 2) id FROM customers ORDER BY id % 2, {column} DESC",
                 f"SELECT id FROM (SELECT * FROM customers ORDER BY {column} LIMIT 3) top",
+                f"SELECT id, row_number() OVER () FROM (SELECT id FROM customers ORDER BY {column}) ranked",
+                f"SELECT ARRAY(SELECT id FROM customers ORDER BY {column})",
                 f"SELECT array_agg(id ORDER BY {column} DESC) FROM customers"):
         assert re.search(rf"customers.{column} is \w+ for you.*wrong answer", outcome(dev, sql)), sql
 
     for sql in (f"SELECT id FROM customers ORDER BY {column}", f"SELECT * FROM customers ORDER BY {column} LIMIT 3 OFFSET 3",
                 f"SELECT c.id, c.{column} AS shown FROM customers c ORDER BY c.{column} LIMIT 3",
                 f"SELECT id AS {column} FROM customers ORDER BY {column} LIMIT 3",
+                f"SELECT count(*) FROM (SELECT id FROM customers ORDER BY {column}) counted",
                 f"SELECT json_agg(c ORDER BY {column}) FROM customers c WHERE id < 3"):
         assert "ERROR" not in outcome(dev, sql), sql
 
@@ -174,6 +179,51 @@ def test_a_mask_chooses_rows_only_if_the_result_shows_it(dev, column):
         assert len(found.split()) == 3 and found != dev.direct(top)
     finally:
         use_policy(dev, HASHED_EMAILS)
+
+
+EXACT_BY_YEAR = [
+    "SELECT extract(decade FROM birth_date), count(*) FROM customers GROUP BY 1 ORDER BY 1",
+    "SELECT date_trunc('year', birth_date), to_char(birth_date, 'YYYY') FROM customers WHERE id = 7",
+    "SELECT avg(2027 - date_part('year', birth_date)) FROM (SELECT * FROM customers) c",
+    "SELECT count(*) FROM customers WHERE birth_date >= '1980-01-01'",
+    "SELECT count(*) FROM customers WHERE birth_date BETWEEN '1980-01-01' AND DATE '1989-12-31'",
+    "SELECT extract(year FROM at AT TIME ZONE 'UTC'), count(*) FROM births GROUP BY 1 ORDER BY 1",
+]
+WRONG_BY_YEAR = [
+    "SELECT count(*) FROM customers WHERE birth_date >= '1980-06-01'",
+    "SELECT count(*) FROM customers WHERE birth_date > '1980-01-01'",
+    "SELECT count(*) FROM customers WHERE birth_date BETWEEN '1980-03-01' AND '1980-09-30'",
+    "SELECT count(*) FROM customers WHERE extract(month FROM birth_date) = 5",
+    "SELECT count(DISTINCT birth_date) FROM customers",
+    "SELECT avg(age('2027-01-01', birth_date)) FROM customers",
+    "SELECT extract(year FROM later) FROM (SELECT id, birth_date + 200 AS later FROM customers) c ORDER BY id",
+    "SET TIME ZONE 'America/New_York'; SELECT min(extract(year FROM at)) FROM births",
+]
+
+
+def test_a_date_that_is_masked_by_year_gives_the_real_answer_or_an_error(dev):
+    dev.direct("CREATE TABLE births AS SELECT id, birth_date::timestamptz AS at FROM customers")
+    dev.writ("databases", "classify", "shop", "public.births.at", "--set", "pii.birth_date", "--ahead", token="ADMIN")
+    by_year = HASHED_EMAILS + mask_rule("bucket(year)", "pii.birth_date")
+    use_policy(dev, by_year)
+    try:
+        until("the new table", lambda: outcome(dev, EXACT_BY_YEAR[-1]) == dev.direct(EXACT_BY_YEAR[-1]))
+        assert {sql: outcome(dev, sql) for sql in EXACT_BY_YEAR} == {sql: dev.direct(sql) for sql in EXACT_BY_YEAR}
+        assert outcome(dev, "SELECT min(birth_date) FROM customers").endswith("-01-01")
+        assert [sql for sql in WRONG_BY_YEAR if "except for its year" not in outcome(dev, sql)] == []
+
+        # Negative control: without the refusal, each answer is wrong.
+        use_policy(dev, by_year + COMPUTES_ON_MASKS)
+        answers = {sql: outcome(dev, sql) for sql in WRONG_BY_YEAR}
+        assert [sql for sql, found in answers.items() if "ERROR" in found or found == dev.direct(sql)] == []
+    finally:
+        use_policy(dev, HASHED_EMAILS)
+
+
+def test_a_reader_finds_masked_columns_views_and_keys_in_the_information_schema(dev):
+    for listing in ("columns", "tables", "table_constraints"):
+        sql = f"SELECT count(*) FROM information_schema.{listing} WHERE table_name IN ('customers', 'mail_domains')"
+        assert outcome(dev, sql) == dev.direct(sql), listing
 
 
 def test_a_filter_that_cannot_match_real_values_is_an_error(dev):
@@ -195,8 +245,9 @@ def test_hashes_of_email_addresses_ignore_case(dev):
 
 
 def test_a_reader_gets_null_for_a_redacted_date_and_a_developer_a_constant(dev):
-    for expression in ("birth_date IS NULL", "coalesce(birth_date, '2000-01-01')"):
-        assert "is masked for you" in outcome(dev, f"SELECT {expression} FROM customers")
+    for expression in ("birth_date IS NULL", "coalesce(birth_date, '2000-01-01')", "concat_ws(',', id, birth_date)",
+                       "(SELECT count(*) FROM (SELECT regexp_matches(phone, '5')) m)"):
+        assert "is masked for you" in outcome(dev, f"SELECT {expression} FROM customers"), expression
 
     sql = "SELECT id, birth_date, ssn FROM customers WHERE id = 1"
     assert outcome(dev, sql) == "1||***-**-****"

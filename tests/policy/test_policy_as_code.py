@@ -90,7 +90,7 @@ def service_url(dev, name):
 
 def test_the_cookbook_and_the_guide_pass_their_own_tests(dev, snapshot, policies):
     recipes = list(zip(blocks(COOKBOOK, "cedar"), blocks(COOKBOOK, "yaml"), strict=True))
-    assert len(recipes) == 15
+    assert len(recipes) == 16
     shutil.copy(snapshot, policies(NOTHING))
     for rules, cases in [*recipes, (NOTHING, *blocks(GUIDE, "yaml"))]:
         done = run_cases(dev, policies(rules, cases))

@@ -53,16 +53,23 @@ pub fn computation_refusal(
         ),
         MaskMisuse::HashAndValue => (
             "is hashed for you, so it never equals a real value".to_owned(),
-            format!("compare it with a hashed column, also of a subquery or WITH query but not of a temporary table, or directly with a hash that you have selected. Otherwise, {access_hint}"),
+            format!("compare it with another hashed column, or with a hash that you have selected. Use a subquery in place of a temporary table. Otherwise, {access_hint}"),
         ),
         MaskMisuse::HiddenOrder => (
-            "is masked for you, so sorting by it for LIMIT, OFFSET, DISTINCT ON or an aggregate would give a wrong answer".to_owned(),
+            "is masked for you, so choosing, numbering or collecting rows in its order would give a wrong answer".to_owned(),
             format!("sort by another column, or {access_hint}"),
         ),
         MaskMisuse::HiddenKey => (
             "is masked for you except for its harmless keys, so this use of it would give a wrong answer".to_owned(),
-            format!("select the column to see those keys. Use only one of them, and write it in the statement, as in {}->>'key', not as a parameter. Otherwise, {access_hint}", column.column),
+            format!("select the column to see those keys. Write the key in the statement, as in {}->>'key', and not as a parameter (in SQLAlchemy, use literal_column). Otherwise, {access_hint}", column.column),
         ),
+        MaskMisuse::WithinPeriod(period) => {
+            let unit = period.unit().unwrap_or_default();
+            (
+                format!("is masked for you except for its {unit}, so this use of it would give a wrong answer"),
+                format!("compute on extract({unit} FROM {name}) or date_trunc('{unit}', {name}). Put AT TIME ZONE 'UTC' after a timestamptz. Otherwise, {access_hint}", name = column.column),
+            )
+        }
     };
 
     let denial = Denial { reason: format!("column {column} {problem}"), next_step };

@@ -89,6 +89,8 @@ pub enum MaskMisuse {
     HiddenOrder,
     /// The use of a document depends on more than its harmless keys.
     HiddenKey,
+    /// The use of a date depends on more than its period, of which the mask shows the start.
+    WithinPeriod(BucketSize),
 }
 
 impl MaskMisuse {

@@ -38,6 +38,7 @@ pub(crate) fn computation_denial(
         MaskMisuse::HashAndValue => "a comparison of a hash with a real value",
         MaskMisuse::HiddenOrder => "a choice of rows by the order of a mask",
         MaskMisuse::HiddenKey => "a use of the masked keys of a document",
+        MaskMisuse::WithinPeriod(_) => "a computation on a truncated date",
     };
     facts.opaque.insert(OpaqueReason::Rewrite(format!("{column}: {what}")));
     if matches!(decision.verdict, Verdict::Deny(_)) {
@@ -48,7 +49,10 @@ pub(crate) fn computation_denial(
         Some(group) => {
             format!("request access: writ access request --group {group} --for 1h --reason TEXT")
         }
-        None => "ask an administrator for access".to_owned(),
+        None => {
+            "ask an administrator for access, for another mask, or to declare a reporting view safe"
+                .to_owned()
+        }
     };
     let refusal = computation_refusal(&request.policy.subject, column, misuse, &access_hint);
     DecisionOutcome::new(facts, refusal, sqlstate::REFUSED)

@@ -8,7 +8,7 @@ use writ_model::lineage::{IndirectUse, SourceColumn, ValueLineage};
 
 use super::{
     COLUMNS_MAX, FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope,
-    TracedColumn, documents, hashes, is_column, masked,
+    TracedColumn, constructors, documents, hashes, is_column, masked, periods,
 };
 use crate::names::scope::SYSTEM_COLUMNS;
 use crate::syntax_tree::parse;
@@ -156,7 +156,9 @@ impl<'a> LineagePass<'a> {
         let is_traced = if self.checks_hashes {
             hashes::trace_operation(self, expression, scope, lineage)
         } else {
-            self.masks.is_some() && documents::trace_operation(self, node, scope, lineage)
+            self.masks.is_some()
+                && (documents::trace_operation(self, node, scope, lineage)
+                    || periods::is_exact(self, expression, scope))
         };
         if !is_traced {
             self.trace_by_kind(expression, scope, lineage);
@@ -240,8 +242,24 @@ impl<'a> LineagePass<'a> {
                 self.trace_exprs(&window.order_clause, scope, lineage);
             }
 
-            // Anything else is rare, and may look at any column.
-            _ => lineage.unknown = true,
+            rare => self.trace_rare_expression(rare, scope, lineage),
+        }
+    }
+
+    /// Adds an expression of any other kind, which may look at any column. Only the mask pass follows constructors.
+    fn trace_rare_expression(
+        &mut self,
+        expression: &'a NodeEnum,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
+        match constructors::nested_values(expression) {
+            Some(values) if self.masks.is_some() => {
+                for value in values {
+                    self.trace_expr(value, scope, sum);
+                }
+            }
+            _ => sum.unknown = true,
         }
     }
 
@@ -321,6 +339,9 @@ impl<'a> LineagePass<'a> {
         // sort its rows. They will start at this index.
         let first_subquery_use = self.lineage.uses.len();
         let columns = self.trace_select(query, Some(scope));
+        if link.sub_link_type() == pb::SubLinkType::ArraySublink {
+            self.choosing_keys.append(&mut self.subquery_keys);
+        }
 
         // EXISTS does not look at the output columns, so their masks cannot falsify it.
         let is_mask_pass = self.masks.is_some();

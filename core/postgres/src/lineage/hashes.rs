@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::ColumnRef;
-use writ_model::lineage::{Derivation, SourceColumn, ValueLineage};
+use writ_model::lineage::{Derivation, IndirectUse, SourceColumn, ValueLineage};
 use writ_model::mask::MaskMisuse;
 
 use super::mask_lookup::MaskLookup;
-use super::{LineageAccumulator, LineagePass, LineageScope, TracedColumn, ordering};
+use super::{LineageAccumulator, LineagePass, LineageScope, TracedColumn, masked, ordering};
 use crate::mask_sql::mask_expressions::{HashForm, hash_form, is_text};
 use crate::syntax_tree::parse;
 
@@ -282,6 +282,11 @@ fn trace_call<'a>(
         pass.trace_exprs(&call.agg_order, scope, &mut inputs);
     } else {
         ordering::trace_aggregate_order(pass, call, scope, &mut inputs);
+    }
+
+    // A set changes the rows even if nobody reads its values.
+    if masked::returns_set(name) {
+        pass.lineage.uses.extend(inputs.sources.iter().map(|source| (IndirectUse::Group, *source)));
     }
 
     if HASH_PRESERVING_FUNCTIONS.contains(&name.replacen("jsonb_", "json_", 1).as_str()) {

@@ -16,7 +16,7 @@ use super::helpers::is_column;
 use super::mask_lookup::MaskLookup;
 use super::{
     LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn, ViewExpansion,
-    documents, ordering,
+    documents, ordering, periods,
 };
 use crate::mask_sql::{mask, mask_expressions};
 use crate::names::search_path::NameContext;
@@ -33,6 +33,17 @@ const MASK_PRESERVING_FUNCTIONS: &[&str] = &[
     "quote_literal", "quote_nullable", "regexp_replace", "replace", "right", "rpad", "rtrim", "split_part", "substr",
     "substring", "text", "translate", "upper", "date", "host", "round", "timezone", "pg_typeof",
     "st_asbinary", "st_asewkb", "st_asewkt", "st_asgeojson", "st_astext",
+];
+
+/// Those of them that leave out an argument that is NULL.
+const NULL_SKIPPING_FUNCTIONS: &[&str] = &["array_to_string", "concat", "concat_ws", "format"];
+
+/// The built-in functions whose arguments determine how many rows they return. `jsonb` is listed as `json`.
+#[rustfmt::skip]
+const SET_RETURNING_FUNCTIONS: &[&str] = &[
+    "generate_series", "generate_subscripts", "json_array_elements", "json_array_elements_text", "json_each",
+    "json_each_text", "json_object_keys", "json_path_query", "json_path_query_tz", "json_populate_recordset",
+    "regexp_matches", "regexp_split_to_table", "string_to_table", "ts_debug", "ts_parse", "unnest",
 ];
 
 /// The deepest query level at which the references inside a recursive query are followed.
@@ -94,6 +105,8 @@ pub(crate) fn find_computations_on_masks(
             Some(MaskMisuse::HiddenOrder)
         } else if matches!(mask.kind, MaskKind::HarmlessKeys { .. }) {
             Some(MaskMisuse::HiddenKey)
+        } else if let Some(period) = periods::period_of(&mask) {
+            Some(MaskMisuse::WithinPeriod(period))
         } else {
             mask_expressions::is_constant(&mask).then(|| MaskMisuse::of_constant(&mask))
         };
@@ -122,6 +135,7 @@ fn trace_computed_columns<'a>(
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
         pass.lineage.outputs.clear();
         pass.lineage.assignments.clear();
+        pass.subquery_keys.clear();
         pass.trace_statement(statement);
 
         let stored_values = pass.lineage.assignments.iter().map(|(_, value)| value);
@@ -263,12 +277,14 @@ pub(super) fn trace_call<'a>(
 
     // A function is flagged unless masks stay recognizable in its result. With DISTINCT it is
     // flagged even then, because equal masks are merged.
-    if !preserves_masks(name, call) || call.agg_distinct {
+    if hides_masks(pass.mask_lookup(), name, call, &inputs) || call.agg_distinct {
         pass.mask_lookup().mark_computed_if_masked(&mut inputs);
     }
-    // `into_lineage` loses the flag if some input is unknown. The inputs are therefore recorded as
-    // grouping keys, which are reported as computations too.
-    if inputs.aggregate && inputs.unknown {
+    ordering::note_inherited_order(pass, name, call);
+
+    // `into_lineage` loses the flag if some input is unknown, and a set changes the rows even if nobody reads
+    // its values. The inputs are therefore recorded as grouping keys, which are reported as computations too.
+    if (inputs.aggregate && inputs.unknown) || returns_set(name) {
         for source in &inputs.sources {
             pass.lineage.uses.push((IndirectUse::Group, *source));
         }
@@ -320,6 +336,28 @@ fn trace_call_inputs<'a>(
         ordering::trace_aggregate_order(pass, call, scope, &mut inputs);
     }
     inputs
+}
+
+/// Returns true if the result of `call` would not show that one of its `inputs` is a mask.
+fn hides_masks(
+    lookup: MaskLookup<'_>,
+    name: &str,
+    call: &pb::FuncCall,
+    inputs: &LineageAccumulator,
+) -> bool {
+    if NULL_SKIPPING_FUNCTIONS.contains(&name) {
+        let mut masked = inputs.sources.iter().filter_map(|source| lookup.find(*source));
+        return masked.any(|(_, _, mask)| mask.kind == MaskKind::Null);
+    }
+    if matches!(name, "min" | "max") && is_column(call.args.first()) {
+        return !periods::keeps_order(lookup, inputs);
+    }
+    !preserves_masks(name, call)
+}
+
+/// Returns true if `name` is a built-in function that returns a set.
+pub(super) fn returns_set(name: &str) -> bool {
+    SET_RETURNING_FUNCTIONS.contains(&name.replacen("jsonb_", "json_", 1).as_str())
 }
 
 /// Returns true if masks stay visible in the result of `call`, whose function is named `name`.

@@ -84,6 +84,8 @@ pub(crate) struct LineagePass<'a> {
     hash_parameters: Vec<HashParameter>,
     /// The constant masks and hashes whose order chooses rows, as with LIMIT.
     choosing_keys: BTreeSet<SourceColumn>,
+    /// The masks that have sorted a subquery without choosing its rows.
+    subquery_keys: BTreeSet<SourceColumn>,
     /// True while the pass is in one of `matched_filters`.
     is_in_matched_filter: bool,
     /// True while the pass is in a view's definition, of which a statement may use only some columns.
@@ -129,6 +131,7 @@ impl<'a> LineagePass<'a> {
             hash_misuses: BTreeMap::new(),
             hash_parameters: Vec::new(),
             choosing_keys: BTreeSet::new(),
+            subquery_keys: BTreeSet::new(),
             is_in_matched_filter: false,
             is_in_view: false,
             lineage: Lineage::default(),
@@ -185,6 +188,7 @@ impl<'a> LineagePass<'a> {
         self.steps = pass.steps;
         self.hash_misuses.append(&mut pass.hash_misuses);
         self.choosing_keys.append(&mut pass.choosing_keys);
+        self.subquery_keys.append(&mut pass.subquery_keys);
         Some((columns?, pass.finish()))
     }
 
@@ -444,74 +448,6 @@ impl<'a> LineagePass<'a> {
         self.lineage.uses.extend(value.sources.iter().map(|s| (place, *s)));
     }
 
-    /// Returns the output columns of a UNION, INTERSECT or EXCEPT, or `None` if an operand cannot
-    /// be followed.
-    fn trace_set_operation(
-        &mut self,
-        select: &pb::SelectStmt,
-        left_query: &'a pb::SelectStmt,
-        right_query: &'a pb::SelectStmt,
-        scope: &LineageScope<'a, '_>,
-    ) -> Option<Vec<TracedColumn>> {
-        // Both operands are traced even if one fails, so that the other's uses are recorded.
-        let left_columns = self.trace_select(left_query, Some(scope));
-        let right_columns = self.trace_select(right_query, Some(scope));
-        let mut left_columns = left_columns?;
-        let mut right_columns = right_columns?;
-        if self.checks_hashes {
-            hashes::pad_columns(&mut left_columns, &mut right_columns);
-        }
-
-        // The columns are paired by position, and take their names from the left operand.
-        self.lineage.is_positional = true;
-        let is_union_all = select.all && select.op() == pb::SetOperation::SetopUnion;
-        let mut columns: Vec<TracedColumn> = Vec::with_capacity(left_columns.len());
-        for (left, right) in left_columns.into_iter().zip(right_columns) {
-            let is_identity = left.value.derivation == Derivation::Identity
-                && right.value.derivation == Derivation::Identity;
-            let mut sum = LineageAccumulator::new();
-            self.add_sources(&mut sum, &left.value);
-            self.add_sources(&mut sum, &right.value);
-            if !is_union_all {
-                hashes::mark_if_never_equal(self, &left.value, &right.value, &mut sum);
-            }
-            columns.push(TracedColumn { name: left.name, value: sum.into_lineage(is_identity) });
-        }
-
-        // Every operation except UNION ALL compares whole rows.
-        if !is_union_all {
-            for column in &columns {
-                self.record_indirect_value_uses(IndirectUse::Group, &column.value);
-            }
-        }
-        Some(columns)
-    }
-
-    fn trace_values_lists(
-        &mut self,
-        lists: &'a [Node],
-        scope: &LineageScope<'a, '_>,
-    ) -> Vec<TracedColumn> {
-        let mut sums: Vec<LineageAccumulator> = Vec::new();
-        for list in lists {
-            let Some(NodeEnum::List(list)) = &list.node else { continue };
-            for (at, item) in list.items.iter().enumerate() {
-                if sums.len() <= at {
-                    sums.push(LineageAccumulator::new());
-                }
-                if let Some(sum) = sums.get_mut(at) {
-                    self.trace_expr(item, scope, sum);
-                }
-            }
-        }
-
-        let column = |(at, sum): (usize, LineageAccumulator)| TracedColumn {
-            name: format!("column{}", at + 1),
-            value: sum.into_lineage(false),
-        };
-        sums.into_iter().enumerate().map(column).collect()
-    }
-
     fn trace_ctes(&mut self, clause: Option<&'a pb::WithClause>, scope: &mut LineageScope<'a, '_>) {
         let Some(clause) = clause else { return };
         for node in &clause.ctes {
@@ -572,7 +508,9 @@ impl<'a> LineagePass<'a> {
             Some(NodeEnum::RangeFunction(function)) => {
                 // The arguments determine the function's rows. Its columns are not known here.
                 for call in &function.functions {
-                    self.trace_indirect_use(IndirectUse::Filter, Some(call), scope);
+                    let mut arguments = LineageAccumulator::new();
+                    self.trace_predicate_operand(Some(call), scope, &mut arguments);
+                    self.record_indirect_uses(IndirectUse::Filter, arguments);
                 }
                 push_from_item(scope, function.alias.as_ref(), FromItemColumns::Any);
             }
@@ -726,6 +664,7 @@ impl<'a> LineagePass<'a> {
 mod accumulator;
 pub(crate) mod assignments;
 mod blocks;
+mod constructors;
 mod documents;
 mod expression;
 mod hashes;
@@ -733,4 +672,6 @@ mod helpers;
 mod mask_lookup;
 mod masked;
 mod ordering;
+mod periods;
+mod set_operations;
 mod writes;

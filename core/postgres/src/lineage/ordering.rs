@@ -5,32 +5,55 @@
 use pg_query::protobuf as pb;
 use writ_model::MaskKind;
 use writ_model::lineage::IndirectUse;
+use writ_model::mask::ColumnMask;
 
+use super::periods::period_of;
 use super::{LineageAccumulator, LineagePass, LineageScope};
 use crate::mask_sql::mask_expressions::is_constant;
 
-/// Notes the constant masks and hashes by which `select` sorts, if its order decides which rows it returns. The uses of
-/// its sort keys have the kind `usage`, and start at index `first_use`.
+/// The functions whose result follows the order of their input, unless the call has an order of its own.
+#[rustfmt::skip]
+const ORDER_SENSITIVE_FUNCTIONS: &[&str] = &[
+    "array_agg", "first_value", "json_agg", "jsonb_agg", "lag", "last_value", "lead", "nth_value", "ntile", "row_number",
+    "string_agg",
+];
+
+/// Notes the masks by which `select` sorts, and whether its order decides which rows it returns. The uses of its sort
+/// keys have the kind `usage`, and start at index `first_use`.
 pub(super) fn note_choosing_keys(
     pass: &mut LineagePass<'_>,
     select: &pb::SelectStmt,
     usage: IndirectUse,
     first_use: usize,
 ) {
-    // A plain DISTINCT has one empty item.
-    let has_distinct_on = select.distinct_clause.iter().any(|item| item.node.is_some());
-    if select.limit_count.is_none() && select.limit_offset.is_none() && !has_distinct_on {
-        return;
-    }
-
     let mut keys = Vec::new();
     for (_, source) in pass.lineage.uses.iter().skip(first_use).filter(|it| it.0 == usage) {
         let Some((_, _, mask)) = pass.mask_lookup().find(*source) else { continue };
-        if is_constant(&mask) || matches!(mask.kind, MaskKind::Hash { .. }) {
+        if loses_order(&mask) || matches!(mask.kind, MaskKind::Hash { .. }) {
             keys.push(*source);
         }
     }
-    pass.choosing_keys.extend(keys);
+
+    // A plain DISTINCT has one empty item.
+    let has_distinct_on = select.distinct_clause.iter().any(|item| item.node.is_some());
+    if select.limit_count.is_some() || select.limit_offset.is_some() || has_distinct_on {
+        pass.choosing_keys.extend(keys);
+    } else {
+        pass.subquery_keys.extend(keys);
+    }
+}
+
+fn loses_order(mask: &ColumnMask) -> bool {
+    is_constant(mask) || period_of(mask).is_some()
+}
+
+/// Notes that the order of the subqueries matters, if `call` numbers or collects their rows in that order.
+pub(super) fn note_inherited_order(pass: &mut LineagePass<'_>, name: &str, call: &pb::FuncCall) {
+    let has_window_order =
+        call.over.as_ref().is_some_and(|it| !it.order_clause.is_empty() || !it.name.is_empty());
+    if ORDER_SENSITIVE_FUNCTIONS.contains(&name) && call.agg_order.is_empty() && !has_window_order {
+        pass.choosing_keys.append(&mut pass.subquery_keys);
+    }
 }
 
 /// Marks the `inputs` of an aggregate as computed if it sorts them by a constant mask or a hash that is not among them.
@@ -45,7 +68,7 @@ pub(super) fn trace_aggregate_order<'a>(
 
     for source in keys.sources {
         let Some((_, _, mask)) = pass.mask_lookup().find(source) else { continue };
-        if (pass.checks_hashes || is_constant(&mask)) && !inputs.sources.contains(&source) {
+        if (pass.checks_hashes || loses_order(&mask)) && !inputs.sources.contains(&source) {
             inputs.sources.push(source);
             inputs.aggregate = true;
         }
