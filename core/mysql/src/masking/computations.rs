@@ -1,7 +1,7 @@
 //! Finds computations on constant masks, whose results would be plausible wrong answers (E10).
 //!
-//! A column may stand by itself in a select list and in `ORDER BY`. If it is NOT NULL, it may also be tested for
-//! NULL and counted. Where rows are compared, as by `DISTINCT` and `GROUP BY`, it may stand beside its table's primary key.
+//! A column may stand by itself in a select list and in `ORDER BY`, but with `LIMIT` only in both. If it is NOT NULL, it may be
+//! tested for NULL and counted. Where rows are compared, as by `DISTINCT` and `GROUP BY`, it may stand beside its table's primary key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +28,8 @@ enum ColumnPosition {
     Selected(Option<String>),
     /// It is an item of `GROUP BY`.
     Grouped,
+    /// It is an item of `ORDER BY`.
+    Sorted,
     /// Only whether it is NULL matters.
     NullTest,
     /// It is an alias itself, or its value does not affect the answer.
@@ -42,6 +44,8 @@ struct RowComparisons {
     distinct_queries: BTreeSet<u32>,
     /// True if one of those selects `*`.
     has_distinct_wildcard: bool,
+    /// The queries whose order chooses their rows.
+    limited_queries: BTreeSet<u32>,
     /// True for `UNION`, `EXCEPT` and `INTERSECT`, which all compare rows except for `UNION ALL`.
     has_set_operator: bool,
     has_comparing_set_operator: bool,
@@ -106,6 +110,9 @@ impl RowComparisons {
                 (_, "union" | "except" | "intersect") => {
                     comparisons.has_set_operator = true;
                     comparisons.has_comparing_set_operator = true;
+                }
+                (_, "limit" | "fetch") => {
+                    comparisons.limited_queries.insert(query);
                 }
                 (_, "natural") => comparisons.has_natural_join = true,
                 (_, "json_table") => comparisons.has_unlisted_columns = true,
@@ -221,10 +228,18 @@ impl StatementMasker<'_, '_> {
         keeps_null: bool,
         search: &mut ComputationSearch,
     ) -> bool {
+        let mut is_selected = false;
+        let mut chooses_rows = false;
         for at in self.analyzer.scan.start..self.analyzer.tokens.len() {
             let Some(column_use) = self.column_use_at(at, used, names) else { continue };
             let is_computed = match column_use {
+                ColumnPosition::Sorted => {
+                    let query = self.analyzer.scan.place(at).query;
+                    chooses_rows |= search.comparisons.limited_queries.contains(&query);
+                    false
+                }
                 ColumnPosition::Selected(alias) => {
+                    is_selected = true;
                     names.extend(alias);
                     self.is_selection_computed_on(at, used, search)
                 }
@@ -239,7 +254,9 @@ impl StatementMasker<'_, '_> {
                 return true;
             }
         }
-        false
+
+        // The top three by a constant are any three rows, and only the mask in the result shows that.
+        chooses_rows && !is_selected
     }
 
     /// Returns how the token at `at` uses the column of `used` that has these names, or `None` if
@@ -405,7 +422,7 @@ impl StatementMasker<'_, '_> {
         }
         let after_direction = tokens.skip_keywords(next, &["asc", "desc"]);
         match place.clause {
-            Clause::OrderBy if self.ends_list_item(after_direction) => ColumnPosition::Harmless,
+            Clause::OrderBy if self.ends_list_item(after_direction) => ColumnPosition::Sorted,
             Clause::GroupBy if self.ends_list_item(next) => ColumnPosition::Grouped,
             Clause::SelectList => match self.alias_at(next) {
                 Some(alias) => selected_position(place, Some(alias)),
