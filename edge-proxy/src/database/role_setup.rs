@@ -98,7 +98,10 @@ pub(crate) async fn wait_for_role_setup(
     let (problem, hint) = match tokio::time::timeout(PREPARE_WAIT_MAX, task).await {
         Ok(Ok(Ok(()))) => return Ok(()),
         Ok(Ok(Err(RoleSetupError::NotPermitted(_)))) => {
-            ("does not exist, and the edge may not create it".to_owned(), apply)
+            let hint = format!(
+                "{apply} with `--admin-username ROLE`, or to run the SQL of `writ databases harden {database}` on the primary"
+            );
+            ("does not exist, and the edge may not create it".to_owned(), hint)
         }
         Ok(Ok(Err(RoleSetupError::Failed(reason)))) => {
             tracing::warn!(database, role = role.name, reason, "could not set up a role");
