@@ -175,7 +175,7 @@ def test_a_masked_copy_never_replaces_the_document(dev, column, wrap):
 
         (shown,) = session.execute(f"SELECT {column} FROM replies WHERE id = 200").fetchone()
         save(shown)
-        for copy in {**shown, "risk": 1}, {"risk": 1, "decline_code": "none"}, {"buyer": shown["buyer"], "new": 1}, {"risk": shown["risk"], "new": 1}:
+        for copy in {**shown, "risk": 1}, {"risk": 1, "decline_code": "none"}, {"buyer": shown["buyer"], "new": 1}, {"risk": -1, "new": 1}:
             with pytest.raises(psycopg.errors.InsufficientPrivilege, match="a copy that lacks its masked keys"):
                 save(copy)
 
@@ -191,6 +191,7 @@ def test_a_masked_copy_never_replaces_the_document(dev, column, wrap):
         save({})
         save({"risk": 1})
         assert real() == {"risk": 1}
+        save({})
         save(before)
         assert real() == before
 
@@ -201,6 +202,7 @@ def test_one_key_of_a_masked_document_can_be_changed(dev):
         assert "SET body['beta'] = 'true'" in outcome(dev, f"UPDATE replies SET body = {value} WHERE id = 201", "DEVELOPER")
     assert "passes through a masked key" in outcome(dev, "UPDATE replies SET body['receipt_email']['x'] = '1' WHERE id = 201", "DEVELOPER")
     assert "lacks its masked keys" in outcome(dev, f"UPDATE replies SET body['buyer'] = '{json.dumps(SHOWN['buyer'])}' WHERE id = 201", "DEVELOPER")
+    assert "lacks its masked keys" in outcome(dev, """UPDATE replies SET body['buyer'] = '{"tier": "none"}' WHERE id = 201""", "DEVELOPER")
 
     returned = dev.psql("DEVELOPER", """UPDATE replies SET body['beta'] = 'true', body['buyer']['tier'] = '"gold"' WHERE id = 201 RETURNING body""")
     assert "gold" in returned and "Smith" not in returned and "beta" not in returned

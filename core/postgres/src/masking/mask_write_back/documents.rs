@@ -3,7 +3,7 @@
 //! A client reads a document, changes one key, and saves the result. That result does not equal the mask, but it lacks
 //! every value that the client could not see.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use pg_query::{Node, NodeEnum};
 use writ_model::mask::{ColumnMask, DocumentKeys};
@@ -16,7 +16,7 @@ use super::{
 use crate::analyzer::MaskRewriter;
 use crate::mask_sql::json_masks::{contains_mask_sql, steps_below, text_array_sql};
 use crate::mask_sql::mask::{mask_sql, quote_ident};
-use crate::mask_sql::mask_expressions::{is_constant, op, quote_literal};
+use crate::mask_sql::mask_expressions::{is_constant, op};
 use crate::masking::client_values::placeholder_number;
 use crate::masking::self_assignment::is_target_column;
 use crate::names::scope::RangeEntry;
@@ -37,8 +37,10 @@ pub(super) fn guard_sql(assignment: &MaskedAssignment<'_>, value: &str, alias: &
     let given = format!("({value})::pg_catalog.jsonb");
 
     let is_copy = match &assignment.mask.kind {
+        // A client that knows only some keys drops the others, and with them the sign that the document is masked.
         MaskKind::HarmlessKeys { keys } => {
-            format!("({contains_mask} OR {})", resembles_mask_sql(&given, &shown, keys))
+            let shows_a_key = op(&shown, "?|", &text_array_sql(steps_below(keys, "")));
+            format!("({contains_mask} OR ({shows_a_key} AND {}))", has_entries_sql(&given))
         }
         _ => contains_mask.clone(),
     };
@@ -50,32 +52,10 @@ pub(super) fn guard_sql(assignment: &MaskedAssignment<'_>, value: &str, alias: &
     )
 }
 
-/// Returns a condition that is true if the document `given` has a top-level entry of the mask `shown`, or only harmless
-/// keys. A client that knows only some keys drops the others, and with them the sign that the document is masked.
-fn resembles_mask_sql(given: &str, shown: &str, keys: &BTreeSet<String>) -> String {
-    const GIVEN: &str = "writ_documents.given";
-    const SHOWN: &str = "writ_documents.shown";
-
-    let names = steps_below(keys, "");
-    let mut tests = Vec::new();
-    for name in &names {
-        let key = format!("{}::pg_catalog.text", quote_literal(name));
-        tests.push(op(&op(GIVEN, "->", &key), "=", &op(SHOWN, "->", &key)));
-    }
-
-    let names = text_array_sql(names);
-    tests.push(format!(
-        "({} AND {} AND {})",
-        op(GIVEN, "?|", &names),
-        op(SHOWN, "?|", &names),
-        op(&op(GIVEN, "-", &names), "=", "'{}'::pg_catalog.jsonb")
-    ));
-
-    format!(
-        "(SELECT CASE WHEN {} THEN {} END FROM (SELECT {given} AS given, {shown} AS shown OFFSET 0) writ_documents)",
-        op(&format!("pg_catalog.jsonb_typeof({GIVEN})"), "=", "'object'"),
-        tests.join(" OR ")
-    )
+/// Returns a condition that is true if `document` is an object with a key. Storing the empty object is deliberate.
+fn has_entries_sql(document: &str) -> String {
+    let is_object = op(&format!("pg_catalog.jsonb_typeof({document})"), "=", "'object'");
+    format!("({is_object} AND {})", op(document, "<>", "'{}'::pg_catalog.jsonb"))
 }
 
 impl MaskRewriter<'_> {
@@ -129,11 +109,16 @@ impl MaskRewriter<'_> {
                 ));
             }
 
-            let Some(value) = assigned_value_at(targets, index) else { continue };
             let given = format!("{NEW_VALUES_ALIAS}.c1");
+            let mut is_copy = contains_mask_sql(&given);
+            if leads_to_shown_object(mask, &target.indirection) {
+                is_copy = format!("({is_copy} OR {})", has_entries_sql(&given));
+            }
+
+            let Some(value) = assigned_value_at(targets, index) else { continue };
             let guard = format!(
                 "(SELECT {} FROM (SELECT (${})::pg_catalog.jsonb AS c1 OFFSET 0) AS {NEW_VALUES_ALIAS})",
-                raise_if_sql(&contains_mask_sql(&given), DOCUMENT_OVERWRITE_ERROR, &given),
+                raise_if_sql(&is_copy, DOCUMENT_OVERWRITE_ERROR, &given),
                 placeholder_number(0)
             );
             self.replace_assigned_value(targets, index, &guard, &[&value]);
