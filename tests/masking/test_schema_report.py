@@ -191,7 +191,7 @@ def test_the_remedies_give_the_main_logins_answers(dev, with_roles):
     until("an empty report", lambda: not reported(dev), interval=0.5)
     assert harden(dev, "--check").returncode == 0
     for name, (who, statement) in FAILING.items():
-        until(name, lambda: dev.psql(who, statement) == before[statement], 10, 0.5, ignore=AssertionError)
+        until(name, lambda: dev.psql(who, statement) == before[statement], interval=0.5, ignore=AssertionError)
 
     # No remedy gives anybody more.
     assert dev.as_superuser(neighbors_rows) == "1|0"
@@ -255,7 +255,7 @@ def test_a_definer_trigger_does_not_look_up_masked_values_for_its_caller(dev, wi
     for way in bodies:
         attack = f"BEGIN; INSERT INTO tick_{way} (id) VALUES (8); INSERT INTO tick_{way} (id) VALUES (9); SELECT v FROM tick_{way}; ROLLBACK"
         assert "example" in dev.direct(attack), way
-        seen = until(way, lambda: dev.psql("DEVELOPER", attack), 20, 0.5, ignore=AssertionError)
+        seen = until(way, lambda: dev.psql("DEVELOPER", attack), interval=0.5, ignore=AssertionError)
         assert ("example" in seen) == (way == "control"), (way, seen)
 
 
