@@ -7,7 +7,7 @@ use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, Relation};
 
 use crate::routines::body_tokens::{has_row_star, has_token, neighbor};
-use crate::routines::trigger_reads::CodeIndex;
+use crate::routines::trigger_reads::{CodeIndex, is_trigger_row};
 
 /// Columns that a trigger writes, and the tokens of the written values.
 pub(super) struct StoredColumns<'t> {
@@ -168,7 +168,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
         // cannot be relied on. Any column may then get its value from any token of the statement.
         let is_dynamic = has_token(statement, "execute");
         let column_list = if is_dynamic { None } else { list.map(|(names, _)| names) };
-        let rows = if is_dynamic { None } else { values_by_position(source) };
+        let rows = if is_dynamic { None } else { values_by_position(source, self.trigger_table) };
 
         for relation in relations {
             let names: Vec<String> = match &column_list {
@@ -176,30 +176,31 @@ impl<'t> TriggerBodyScan<'_, 't> {
                 None => relation.columns.iter().map(|column| column.name.to_lowercase()).collect(),
             };
             // Without a column list, the last columns may get their defaults.
-            let fits = |row: &Vec<&[String]>| {
+            let fits = |row: &Vec<InsertedValue<'_>>| {
                 row.len() == names.len() || column_list.is_none() && row.len() < names.len()
             };
 
             if let Some(rows) = rows.as_ref().filter(|rows| rows.iter().all(fits)) {
-                for (name, &source_tokens) in rows.iter().flat_map(|row| names.iter().zip(row)) {
+                for (name, value) in rows.iter().flat_map(|row| names.iter().zip(row)) {
                     let columns = columns_matching(relation, |column| column == name);
                     writes.push(StoredColumns {
                         columns,
-                        source_tokens,
-                        by_name: false,
+                        source_tokens: value.tokens,
+                        by_name: value.field.as_ref() == Some(name),
                         statement,
                     });
                 }
             } else {
                 // The positions are unknown, so the whole statement is the source of every column.
-                let is_shifted = has_trigger_row_star(source) && !self.fits_by_position(relation);
+                let copies_only_rows = has_row_star(source)
+                    && !has_trigger_column(&split_list(source, "from").concat());
                 for name in &names {
                     let is_field = source.windows(2).any(|pair| pair == [".", name]);
-                    let is_copied = has_row_star(source) || is_dynamic && is_field;
+                    let is_copied = copies_only_rows || is_dynamic && is_field;
                     writes.push(StoredColumns {
                         columns: columns_matching(relation, |column| column == name),
                         source_tokens: statement,
-                        by_name: is_copied && !is_shifted && column_list.is_none(),
+                        by_name: is_copied && column_list.is_none(),
                         statement,
                     });
                 }
@@ -209,15 +210,6 @@ impl<'t> TriggerBodyScan<'_, 't> {
                 writes.extend(set_clause_columns(relation, set_clause, statement));
             }
         }
-    }
-
-    /// Returns true if the trigger's row can be inserted into `target` so that all columns with a namesake land in it.
-    fn fits_by_position(&self, target: &Relation) -> bool {
-        let row = &self.trigger_table.columns;
-        target.columns.windows(row.len().max(1)).any(|landings| {
-            let mut pairs = row.iter().zip(landings);
-            pairs.all(|(it, landing)| it.name == landing.name || target.column(&it.name).is_none())
-        })
     }
 
     /// Returns the tokens that follow the `DO UPDATE` of an upsert, if there is one.
@@ -255,14 +247,11 @@ impl<'t> TriggerBodyScan<'_, 't> {
     }
 }
 
-/// Returns true if `tokens` have `NEW.*` or `OLD.*`, and not as a function's only argument.
-fn has_trigger_row_star(tokens: &[String]) -> bool {
-    (0..tokens.len()).any(|at| {
-        let is_argument = neighbor(tokens, at, -1) == "(" && neighbor(tokens, at, -2) != "values";
-        matches!(neighbor(tokens, at, 0), "new" | "old")
-            && neighbor(tokens, at, 2) == "*"
-            && !is_argument
-    })
+/// Returns true if `tokens` have a column of NEW or OLD.
+fn has_trigger_column(tokens: &[String]) -> bool {
+    tokens.windows(3).any(
+        |it| matches!(it, [row, dot, field] if is_trigger_row(row) && dot == "." && field != "*"),
+    )
 }
 
 /// Returns the columns that a SET clause in `rest`, a part of `statement`, assigns.
@@ -338,9 +327,19 @@ fn is_clock_or_role(value: &[String]) -> bool {
     }
 }
 
-/// Returns the values of each row that `VALUES …` or `SELECT …` gives. Returns `None` if their
+/// The value of one column of an inserted row.
+struct InsertedValue<'t> {
+    tokens: &'t [String],
+    /// If the tokens are `NEW.*` or `OLD.*`, the lower-case name of the field at this position.
+    field: Option<String>,
+}
+
+/// Returns the values of each row that `VALUES …` or `SELECT …` gives in a trigger on `table`. Returns `None` if their
 /// positions are not certain.
-fn values_by_position(source: &[String]) -> Option<Vec<Vec<&[String]>>> {
+fn values_by_position<'t>(
+    source: &'t [String],
+    table: &Relation,
+) -> Option<Vec<Vec<InsertedValue<'t>>>> {
     if ["union", "intersect", "except"].iter().any(|word| has_token(source, word)) {
         return None;
     }
@@ -359,12 +358,29 @@ fn values_by_position(source: &[String]) -> Option<Vec<Vec<&[String]>>> {
         _ => return None,
     }
 
-    // A star at the end of a value expands it. Inside a call, it does not.
-    let expands = |value: &&[String]| {
-        has_row_star(value)
-            && (neighbor(value, 0, 1) != "(" || neighbor(value, value.len(), -1) == "*")
-    };
-    if rows.iter().flatten().any(expands) { None } else { Some(rows) }
+    rows.into_iter().map(|row| expand_trigger_rows(row, table)).collect()
+}
+
+/// Replaces `NEW.*` and `OLD.*` with their fields. Returns `None` if `row` expands anything else.
+fn expand_trigger_rows<'t>(
+    row: Vec<&'t [String]>,
+    table: &Relation,
+) -> Option<Vec<InsertedValue<'t>>> {
+    let mut values = Vec::new();
+    for tokens in row {
+        // A star at the end of a value expands it. Inside a call, it does not.
+        let expands = has_row_star(tokens)
+            && (neighbor(tokens, 0, 1) != "(" || neighbor(tokens, tokens.len(), -1) == "*");
+        match tokens {
+            _ if !expands => values.push(InsertedValue { tokens, field: None }),
+            [row, _dot, _star] if is_trigger_row(row) => {
+                let fields = table.columns.iter().map(|column| Some(column.name.to_lowercase()));
+                values.extend(fields.map(|field| InsertedValue { tokens, field }));
+            }
+            _ => return None,
+        }
+    }
+    Some(values)
 }
 
 /// Splits `tokens` at the commas outside parentheses, up to the clause that `end_word` starts.

@@ -62,6 +62,10 @@ pub(super) fn tokenize(text: &str) -> Vec<String> {
 
 /// Splits a string constant into words. An escaped line break separates them too.
 fn words_of_string(constant: &str) -> Vec<String> {
+    // These are values of TG_OP. The start of a command would need a space.
+    if matches!(constant, "'INSERT'" | "'UPDATE'") {
+        return Vec::new();
+    }
     split_words(&constant.replace("\\n", " ").replace("\\r", " ").replace("\\t", " "))
 }
 

@@ -334,7 +334,7 @@ fn has_column(relation: &Relation, name: &str) -> bool {
     relation.columns.iter().any(|column| column.name.to_lowercase() == name)
 }
 
-fn is_trigger_row(word: &str) -> bool {
+pub(super) fn is_trigger_row(word: &str) -> bool {
     matches!(word, "new" | "old")
 }
 

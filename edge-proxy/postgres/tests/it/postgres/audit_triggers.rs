@@ -165,7 +165,7 @@ const INDIRECT_COPIES: [(&str, &str); 14] = [
     ("INSTEAD OF UPDATE ON renaming", "INSERT INTO copy (id, v) VALUES (OLD.id, OLD.number)"),
     ("AFTER UPDATE ON people", "INSERT INTO outer_copy (w) VALUES (NEW.ssn)"),
     ("AFTER UPDATE ON people_1", "INSERT INTO copy (v) VALUES (NEW.ssn)"),
-    ("AFTER UPDATE ON people", "INSERT INTO copy SELECT NEW.*"),
+    ("AFTER UPDATE ON people", "INSERT INTO copy SELECT o.*, NEW.k, NEW.ssn FROM other o"),
     ("AFTER UPDATE ON people", "EXECUTE E'\\nINSERT INTO copy (v) VALUES ($1)' USING NEW.ssn"),
     (
         "AFTER UPDATE ON people",
@@ -203,6 +203,8 @@ fn copies_through_views_partitions_and_returned_rows_are_detected() {
         CREATE TABLE people_1 PARTITION OF people DEFAULT;
         CREATE VIEW renaming AS SELECT id, ssn AS number FROM people;
         CREATE TABLE copy (id int, k text, v text);
+        CREATE TABLE history (op text, id int, ssn text, k text, at timestamptz);
+        CREATE TABLE other (v int);
         CREATE VIEW inner_copy AS SELECT v AS w FROM copy;
         CREATE VIEW outer_copy AS SELECT w FROM inner_copy;
         CREATE FUNCTION filled(r copy) RETURNS copy LANGUAGE sql AS 'SELECT r.id, r.k, ssn FROM people';";
@@ -221,6 +223,19 @@ fn copies_through_views_partitions_and_returned_rows_are_detected() {
         assert!(find_copies(case).contains("copy.v"), "{case:?}");
     }
     assert!(find_copies(("AFTER UPDATE ON people", "OLD.k := NEW.ssn")).contains("people.k"));
+    // The row's second field lands in a column that has the name of its third.
+    assert!(
+        find_copies(("AFTER UPDATE ON people", "INSERT INTO copy SELECT NEW.*")).contains("copy.k")
+    );
+    for (body, expected) in [
+        ("INSERT INTO history SELECT TG_OP, NEW.*, now()", "history.ssn"),
+        (
+            "IF TG_OP = 'UPDATE' THEN INSERT INTO copy VALUES (NEW.id, 'number set', NEW.ssn); END IF",
+            "copy.v",
+        ),
+    ] {
+        assert_eq!(Vec::from_iter(find_copies(("AFTER UPDATE ON people", body))), [expected]);
+    }
     for case in NO_COPIES {
         assert_eq!(find_copies(case), BTreeSet::new(), "{case:?}");
     }
