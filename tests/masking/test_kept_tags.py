@@ -55,5 +55,8 @@ def test_tags_outlast_a_dropped_trigger_a_rename_and_a_restart(dev):
     until("the next report", lambda: classification(dev, "public.later.id") == "harmless", interval=0.3)
     assert [outcome(dev, sql) for sql in reads] == ["", "", SALARY]
 
+    dev.direct("TRUNCATE staff; ALTER TABLE staff DROP floor")
+    until("the empty table to lose its tag", lambda: classification(dev, "public.staff.n") == "harmless", interval=0.3)
+
     dev.writ("databases", "classify", "shop", "public.history.n", "--harmless", token="ADMIN")
     until("the override", lambda: outcome(dev, reads[0]) == SALARY)

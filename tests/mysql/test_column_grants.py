@@ -174,6 +174,14 @@ def test_a_column_that_only_its_name_reveals_keeps_its_mask_when_it_is_renamed(d
     direct(dev, "RENAME TABLE crew TO roster")
     until("the new name", lambda: first_row("SELECT id FROM roster") and readable(dev, "app_writer", "roster") == {"id", "level"}, interval=0.2)
     assert first_row("SELECT n, level FROM roster") == ("0", "3")
+
+    # Only the values show which of the two new names is the renamed column.
+    direct(dev, "ALTER TABLE roster CHANGE n m decimal(10, 0) FIRST, ADD wing int DEFAULT 2")
+    until("the added column", lambda: first_row("SELECT wing FROM roster") == ("2",), interval=0.2)
+    assert first_row("SELECT * FROM roster") == ("0", "1", "3", "2")
+
+    with connect(dev, "ADMIN") as ada:
+        assert "would take the name of another column" in str(ada.query("ALTER TABLE roster DROP wing, RENAME COLUMN m TO wing").error)
     direct(dev, "DROP TABLE roster")
 
 

@@ -1,7 +1,8 @@
 //! Keeps a column's tags after their cause has gone, because the column still has the data.
 //!
 //! A tag can come from a column's name, from an earlier sample, or from a trigger that copies a sensitive column. A rename,
-//! a restart of the edge or a `DROP TRIGGER` removes that cause. Only a manual override removes a kept tag.
+//! a restart of the edge or a `DROP TRIGGER` removes that cause. A kept tag ends with a manual override, or once a
+//! sample shows that the data is not there.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -16,7 +17,55 @@ use crate::sensitivity::{has_own_rows, resolve_column_name, resolve_source_colum
 
 /// The classifications that columns keep, whatever a new sample shows.
 #[derive(Debug, Default)]
-pub struct KeptTags(HashMap<SourceColumn, ColumnClassification>);
+pub struct KeptTags(HashMap<SourceColumn, KeptTag>);
+
+#[derive(Debug)]
+struct KeptTag {
+    entry: ColumnClassification,
+    succession: Succession,
+    /// The number of the latest sample that may be older than the data.
+    after_sample: u64,
+}
+
+/// A column that takes over the tags of a column in the previous catalog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Successor {
+    /// The column in the new catalog.
+    pub column: SourceColumn,
+    /// The column in the previous catalog.
+    pub from: SourceColumn,
+    /// The relation between the two.
+    pub succession: Succession,
+}
+
+/// The reason that a column takes over another's tags.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Succession {
+    /// It is the same column.
+    Same,
+    /// It has the place and the type of a column that is gone.
+    Renamed,
+    /// It appeared while the other column disappeared.
+    PerhapsRenamed,
+}
+
+/// What a sample of a table, in its current form, has shown of one column.
+#[derive(Debug, Clone, Copy)]
+pub struct ColumnEvidence {
+    /// The sample's number. Later samples have higher numbers, from 1.
+    pub sample: u64,
+    /// True if the table had no rows.
+    pub is_table_empty: bool,
+    /// True if all rows had the same value, as they do in a column that was just added.
+    pub is_uniform: bool,
+}
+
+impl KeptTag {
+    fn is_refuted_by(&self, evidence: ColumnEvidence) -> bool {
+        let is_added = self.succession == Succession::PerhapsRenamed && evidence.is_uniform;
+        evidence.sample > self.after_sample && (evidence.is_table_empty || is_added)
+    }
+}
 
 impl KeptTags {
     /// Starts with the conclusive tags that edges have reported for the columns of `catalog`.
@@ -28,32 +77,39 @@ impl KeptTags {
                 && entry.confidence_percent >= CONCLUSIVE_PERCENT_MIN
                 && entry.tag.as_ref().is_some_and(is_specific);
             if is_conclusive && let Some(column) = resolve_source_column(catalog, &entry.column) {
-                kept.insert(column, entry.clone());
+                let succession = Succession::Same;
+                kept.insert(column, KeptTag { entry: entry.clone(), succession, after_sample: 0 });
             }
         }
         Self(kept)
     }
 
-    /// Gives the `column` of each successor the tags that its `from` had in the catalog `before`.
+    /// Gives the `column` of each successor the tags that its `from` had in the catalog `before`. `latest_sample` is the
+    /// number of the latest sample of any table.
     pub fn inherit(
         &mut self,
-        successors: &[DerivedColumn],
+        successors: &[Successor],
+        latest_sample: u64,
         before: &Catalog,
         sensitive_before: &SensitiveColumns,
     ) {
-        for DerivedColumn { column, from } in successors {
-            let Some(old_name) = resolve_column_name(before, *from) else { continue };
+        for &Successor { column, from, succession } in successors {
+            let Some(old_name) = resolve_column_name(before, from) else { continue };
             let old_tags = sensitive_before.tags(&old_name).iter().filter(|tag| is_specific(tag));
             let mut tags: BTreeSet<Tag> = old_tags.cloned().collect();
-            if let Some(earlier) = self.0.get(column) {
-                tags.extend(tags_of(earlier).cloned());
+            if let Some(earlier) = self.0.get(&column) {
+                tags.extend(tags_of(&earlier.entry).cloned());
             }
             let Some(main_tag) = tags.pop_last() else { continue };
 
-            let reason = if column == from {
-                "it was filled from a sensitive column".to_owned()
-            } else {
-                format!("it may be the former column {}", old_name.column)
+            // Every sample that has a new name was taken after the rename.
+            let (reason, after_sample) = match succession {
+                Succession::Same => {
+                    ("it was filled from a sensitive column".to_owned(), latest_sample)
+                }
+                Succession::Renamed | Succession::PerhapsRenamed => {
+                    (format!("it may be the former column {}", old_name.column), 0)
+                }
             };
             let entry = ColumnClassification {
                 column: old_name,
@@ -64,17 +120,34 @@ impl KeptTags {
                 reason,
                 source: ClassificationSource::Detected,
             };
-            self.0.insert(*column, entry);
+            self.0.insert(column, KeptTag { entry, succession, after_sample });
         }
     }
 
-    /// Adds the kept tags to the `findings` for `catalog`, and forgets the columns that it no longer has.
-    pub fn add_to_findings(&mut self, catalog: &Catalog, findings: &mut [ColumnClassification]) {
-        self.0.retain(|column, entry| {
-            resolve_column_name(catalog, *column).map(|name| entry.column = name).is_some()
+    /// Forgets the columns that `catalog` no longer has, and those that the `evidence` shows to lack the data.
+    pub fn forget_refuted(
+        &mut self,
+        catalog: &Catalog,
+        evidence: impl Fn(SourceColumn) -> Option<ColumnEvidence>,
+    ) {
+        self.0.retain(|column, kept| {
+            let Some(name) = resolve_column_name(catalog, *column) else { return false };
+            kept.entry.column = name;
+
+            let Some(found) = evidence(*column) else { return true };
+            let is_refuted = kept.is_refuted_by(found);
+            // Later writes must not be able to refute a guess that a sample has supported.
+            if kept.succession == Succession::PerhapsRenamed {
+                kept.succession = Succession::Renamed;
+            }
+            !is_refuted
         });
+    }
+
+    /// Adds the kept tags to `findings`, under the names of the catalog that [`Self::forget_refuted`] has last seen.
+    pub fn add_to_findings(&self, findings: &mut [ColumnClassification]) {
         let by_name: HashMap<&ColumnRef, &ColumnClassification> =
-            self.0.values().map(|entry| (&entry.column, entry)).collect();
+            self.0.values().map(|kept| (&kept.entry.column, &kept.entry)).collect();
 
         for finding in findings {
             let Some(&kept) = by_name.get(&finding.column) else { continue };
@@ -108,10 +181,13 @@ fn tags_of(entry: &ColumnClassification) -> impl Iterator<Item = &Tag> {
 pub fn columns_with_lost_sources(
     before: &[DerivedColumn],
     now: &[DerivedColumn],
-) -> Vec<DerivedColumn> {
+) -> Vec<Successor> {
     let lost = before.iter().filter(|derivation| now.binary_search(derivation).is_err());
     let columns: BTreeSet<SourceColumn> = lost.map(|derivation| derivation.column).collect();
-    columns.into_iter().map(|column| DerivedColumn { column, from: column }).collect()
+    columns
+        .into_iter()
+        .map(|column| Successor { column, from: column, succession: Succession::Same })
+        .collect()
 }
 
 /// Returns the tags that the `derived` columns had in the catalog `before`, under their names in `now`.
@@ -133,29 +209,29 @@ pub fn tags_of_copies(
 }
 
 /// Returns the columns of `now` that may be renamed columns of `before`, on an engine that identifies objects only by
-/// name. A wrong guess masks too much.
+/// name. A name that both catalogs have counts as the same column.
 #[must_use]
-pub fn guess_renamed_columns(before: &Catalog, now: &Catalog) -> Vec<DerivedColumn> {
+pub fn guess_renamed_columns(before: &Catalog, now: &Catalog) -> Vec<Successor> {
     let is_dropped = |table: &&Relation| now.relation_by_oid(table.oid).is_none();
     let dropped: Vec<&Relation> = before.relations().iter().filter(is_dropped).collect();
 
     let mut successors = Vec::new();
     for table in now.relations().iter().filter(|it| has_own_rows(it.kind)) {
-        let mut add = |old_table: &Relation, old: &Column, new: &Column| {
+        let mut add = |old_table: &Relation, old: &Column, new: &Column, succession| {
             let from = SourceColumn { relation: old_table.oid, column: old.number };
             let column = SourceColumn { relation: table.oid, column: new.number };
-            successors.push(DerivedColumn { column, from });
+            successors.push(Successor { column, from, succession });
         };
 
         if let Some(old_table) = before.relation_by_oid(table.oid) {
-            for (old, new) in renamed_within_table(old_table, table) {
-                add(old_table, old, new);
+            for (old, new, succession) in renamed_within_table(old_table, table) {
+                add(old_table, old, new, succession);
             }
             continue;
         }
         for old_table in dropped.iter().filter(|it| has_same_column_names(it, table)) {
             for (old, new) in old_table.columns.iter().zip(&table.columns) {
-                add(old_table, old, new);
+                add(old_table, old, new, Succession::Renamed);
             }
         }
     }
@@ -166,38 +242,31 @@ fn has_same_column_names(one: &Relation, other: &Relation) -> bool {
     one.columns.iter().map(|it| &it.name).eq(other.columns.iter().map(|it| &it.name))
 }
 
-/// Returns the pairs of an old and a new column that may be the same under two names.
+/// Returns the pairs of a column that is gone and a new column that may be the same.
 fn renamed_within_table<'r>(
     before: &'r Relation,
     now: &'r Relation,
-) -> Vec<(&'r Column, &'r Column)> {
+) -> Vec<(&'r Column, &'r Column, Succession)> {
     if has_same_column_names(before, now) {
         return Vec::new();
     }
-    let has_same_width = before.columns.len() == now.columns.len();
+    let is_gone = |column: &Column| now.column(&column.name).is_none();
     let is_added = |column: &Column| before.column(&column.name).is_none();
-    let gone_count = before.columns.iter().filter(|it| now.column(&it.name).is_none()).count();
+
+    // Renames alone leave every column in its place.
+    let changed =
+        || before.columns.iter().zip(&now.columns).filter(|(old, new)| old.name != new.name);
+    let has_only_renames = before.columns.len() == now.columns.len()
+        && changed()
+            .all(|(old, new)| is_gone(old) && is_added(new) && old.type_name == new.type_name);
+    if has_only_renames {
+        return changed().map(|(old, new)| (old, new, Succession::Renamed)).collect();
+    }
 
     let mut pairs = Vec::new();
-    for (position, old) in before.columns.iter().enumerate() {
-        let in_its_place = if has_same_width { now.columns.get(position) } else { None };
-        let is_gone = now.column(&old.name).is_none();
-        if let Some(new) = in_its_place.filter(|new| new.name != old.name) {
-            // A rename leaves a column in its place, even if two columns swap their names.
-            if new.type_name == old.type_name || (is_gone && is_added(new)) {
-                pairs.push((old, new));
-            }
-            if is_added(new) || (new.type_name == old.type_name && gone_count == 1) {
-                continue;
-            }
-        }
-
-        // Other changes in the same statement may have moved it.
-        if is_gone {
-            let added = now.columns.iter().filter(|new| is_added(new));
-            pairs.extend(
-                added.filter(|it| it.type_category == old.type_category).map(|it| (old, it)),
-            );
+    for old in before.columns.iter().filter(|it| is_gone(it)) {
+        for new in now.columns.iter().filter(|it| is_added(it)) {
+            pairs.push((old, new, Succession::PerhapsRenamed));
         }
     }
     pairs

@@ -8,8 +8,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
+use writ_decision::kept_tags::ColumnEvidence;
 use writ_model::Catalog;
 use writ_model::config::{ColumnClassification, Database};
+use writ_model::lineage::SourceColumn;
 
 use super::ColumnClassifierFn;
 use super::sample::{DatabaseFindings, SampleConnection, sample_due_tables};
@@ -91,6 +93,15 @@ impl TableSamplerHandle {
     /// Returns a counter that increases whenever the findings may have changed.
     pub(super) fn revision(&self) -> u64 {
         self.findings.lock().revision()
+    }
+
+    /// Returns what the latest sample has shown of a column of `catalog`.
+    pub(super) fn evidence(
+        &self,
+        catalog: &Catalog,
+        column: SourceColumn,
+    ) -> Option<ColumnEvidence> {
+        self.findings.lock().evidence(catalog, column)
     }
 
     /// Returns the findings for a catalog's tables, and whether all of them have been sampled.

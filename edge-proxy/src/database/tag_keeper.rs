@@ -9,6 +9,7 @@ use writ_model::Catalog;
 use writ_model::config::ColumnClassification;
 use writ_model::lineage::DerivedColumn;
 
+use super::sampler_task::TableSamplerHandle;
 use super::{ColumnClassifierFn, DatabaseView};
 
 /// Returns the database's classifications in the current configuration.
@@ -48,20 +49,23 @@ impl TagKeeper {
         &mut self,
         previous: Option<&DatabaseView>,
         catalog: &Arc<Catalog>,
+        sampler: &TableSamplerHandle,
         findings: &mut [ColumnClassification],
     ) {
         match previous {
             Some(view) if Arc::ptr_eq(&view.catalog, catalog) => {}
-            Some(view) => self.follow_change(view, catalog),
+            Some(view) => self.follow_change(view, catalog, sampler.revision()),
             None => {
                 self.kept = KeptTags::from_reports(&(self.configured)(), catalog);
                 self.derived = (self.sources.derived_columns)(catalog);
             }
         }
-        self.kept.add_to_findings(catalog, findings);
+
+        self.kept.forget_refuted(catalog, |column| sampler.evidence(catalog, column));
+        self.kept.add_to_findings(findings);
     }
 
-    fn follow_change(&mut self, before: &DatabaseView, now: &Catalog) {
+    fn follow_change(&mut self, before: &DatabaseView, now: &Catalog, latest_sample: u64) {
         let derived = (self.sources.derived_columns)(now);
         let derived_before = std::mem::replace(&mut self.derived, derived);
 
@@ -76,6 +80,11 @@ impl TagKeeper {
         let known = KnownColumns::new(&(self.configured)(), &before.findings);
         let tagged =
             add_sensitive_user_columns(&before.catalog, &known, &derived_before, |_| false, vec![]);
-        self.kept.inherit(&successors, &before.catalog, &SensitiveColumns::new(tagged));
+        self.kept.inherit(
+            &successors,
+            latest_sample,
+            &before.catalog,
+            &SensitiveColumns::new(tagged),
+        );
     }
 }

@@ -74,7 +74,7 @@ impl ViewPublisher {
 
         self.findings_revision = revision;
         let (mut findings, is_classified) = self.sampler.findings_for(&catalog);
-        self.tag_keeper.add_kept_tags(previous.as_deref(), &catalog, &mut findings);
+        self.tag_keeper.add_kept_tags(previous.as_deref(), &catalog, &self.sampler, &mut findings);
         // A column that a foreign key links to a sensitive column is sensitive too.
         propagate_tags(&mut findings, &catalog);
 

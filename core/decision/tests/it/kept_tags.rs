@@ -38,9 +38,9 @@ fn the_successors_of_a_renamed_column_are_guessed() {
 
     for (oid, columns, expected) in [
         (SAME_TABLE, "id amount level", vec![2]),
-        (SAME_TABLE, "id floor salary", vec![2]),
-        (SAME_TABLE, "key id floor", vec![2]),
-        (SAME_TABLE, "amount floor added", vec![2, 1, 3]),
+        (SAME_TABLE, "id floor salary", vec![]),
+        (SAME_TABLE, "amount id floor", vec![1]),
+        (SAME_TABLE, "id floor added", vec![3]),
         (SAME_TABLE, "id added amount floor", vec![2, 3]),
         (SAME_TABLE, "id added salary floor", vec![]),
         (SAME_TABLE, "id floor", vec![]),

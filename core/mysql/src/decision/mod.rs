@@ -294,18 +294,22 @@ impl MysqlRequest<'_> {
         }
     }
 
-    /// MySQL gives a table no identity apart from its name, so an override cannot follow a rename.
+    /// MySQL gives a table no identity apart from its name, so an override cannot follow a rename. Nor can any tag
+    /// follow a column to a name that the table already has.
     fn explain_lost_override(&self, facts: &StatementFacts) -> Option<String> {
         facts.ddl.moves.iter().find_map(|moved| {
             let relation = self.database.catalog.shared.relation_by_oid(moved.oid)?;
             let names = relation.columns.iter().map(|it| column_ref(relation, &it.name));
             let mut sensitive = names.filter(|it| self.database.sensitive.tag(it).is_some());
             sensitive.find_map(|old: ColumnRef| {
-                explain_override_change(
-                    &self.database.known,
-                    &old,
-                    &renamed_column_ref(moved, &old.column),
-                )
+                let new = renamed_column_ref(moved, &old.column);
+                if new.column != old.column && relation.column(&new.column).is_some() {
+                    return Some(format!(
+                        "{old} would take the name of another column: drop or rename {} in an earlier statement",
+                        new.column
+                    ));
+                }
+                explain_override_change(&self.database.known, &old, &new)
             })
         })
     }

@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use parking_lot::Mutex;
+use writ_decision::kept_tags::ColumnEvidence;
 use writ_decision::sensitivity::{
     CONCLUSIVE_PERCENT_MIN, UNCLASSIFIED, can_type_hold_personal_data, is_conclusive,
 };
 use writ_model::config::{ClassificationSource, ColumnClassification};
+use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
 use super::table_growth::{CONCLUSIVE_SAMPLE_ROWS_MIN, RowCounts, SampleSchedule, TableRowStats};
@@ -88,6 +90,10 @@ struct TableFindings {
     outcome: SampleOutcome,
     schedule: SampleSchedule,
     findings: Vec<ColumnClassification>,
+    /// The revision of the findings that this sample led to. It is 0 if the sample could not be read.
+    revision: u64,
+    /// The numbers of the columns that had the same value in all sampled rows.
+    uniform_columns: BTreeSet<i16>,
 }
 
 impl TableFindings {
@@ -353,6 +359,9 @@ impl DatabaseFindings {
     }
 
     fn record_sample(&mut self, oid: u32, mut examined: TableFindings) {
+        if !examined.outcome.needs_retry() {
+            examined.revision = self.revision + 1;
+        }
         if let Some(before) = self.by_table.remove(&oid) {
             examined = match self.maybe_grown.remove(&oid) && examined.outcome.needs_retry() {
                 true => examined.with_earlier_tags(&before),
@@ -365,6 +374,24 @@ impl DatabaseFindings {
         if let Some(from_before) = &mut self.pending_since_start {
             from_before.remove(&oid);
         }
+    }
+
+    /// Returns what the latest sample has shown of a column, if it was read with the table's definition in `catalog`.
+    pub(super) fn evidence(
+        &self,
+        catalog: &Catalog,
+        column: SourceColumn,
+    ) -> Option<ColumnEvidence> {
+        let table = self.by_table.get(&column.relation)?;
+        let relation = catalog.relation_by_oid(column.relation)?;
+        if table.revision == 0 || !table.matches_table_definition(relation) {
+            return None;
+        }
+        Some(ColumnEvidence {
+            sample: table.revision,
+            is_table_empty: table.outcome == SampleOutcome::Empty,
+            is_uniform: table.uniform_columns.contains(&column.column),
+        })
     }
 
     /// Returns true if the table's previous sample had the same outcome.
@@ -569,7 +596,17 @@ async fn classify_sample(
         outcome,
         schedule,
         findings,
+        revision: 0,
+        uniform_columns: uniform_columns(relation, rows),
     })
+}
+
+/// Returns the numbers of the columns that have one value in all `rows`. A single row shows nothing.
+fn uniform_columns(relation: &Relation, rows: &[ResultRow]) -> BTreeSet<i16> {
+    let [first, _, ..] = rows else { return BTreeSet::new() };
+    let is_uniform = |index: usize| rows.iter().all(|row| row.get(index) == first.get(index));
+    let columns = relation.columns.iter().enumerate();
+    columns.filter(|(index, _)| is_uniform(*index)).map(|(_, column)| column.number).collect()
 }
 
 /// Classifies the untagged columns of a table that could not be sampled. Names alone may say that a

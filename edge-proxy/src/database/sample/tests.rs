@@ -45,6 +45,8 @@ fn table_findings(relation: &Relation, outcome: SampleOutcome, tag: Option<&str>
         outcome,
         schedule: SampleSchedule::new(TableRowStats::default(), 200),
         findings: relation.columns.iter().map(finding).collect(),
+        revision: 0,
+        uniform_columns: BTreeSet::new(),
     }
 }
 
