@@ -237,27 +237,45 @@ fn trace_fields<'a>(
     fields
 }
 
-/// Adds a cast to `sum`. A cast to a string type without a length keeps the hash.
+/// Adds a cast to `sum`. A cast to a string type that is long enough keeps the hash.
 fn trace_cast<'a>(
     pass: &mut LineagePass<'a>,
     cast: &'a pb::TypeCast,
     scope: &LineageScope<'a, '_>,
     sum: &mut LineageAccumulator,
 ) {
-    let keeps_hash = cast.type_name.as_ref().is_some_and(|target| {
-        let name = target.names.last().and_then(parse::as_string).unwrap_or_default();
-        (name == "varchar" || is_text(name)) && target.typmods.is_empty()
-    });
-    if keeps_hash {
-        return pass.trace_optional_expr(cast.arg.as_deref(), scope, sum);
-    }
-
     let mut operand = LineageAccumulator::new();
     pass.trace_optional_expr(cast.arg.as_deref(), scope, &mut operand);
+
+    if let Some(length_max) = cast.type_name.as_ref().and_then(text_length_max) {
+        let lookup = pass.mask_lookup();
+        let fits = |(_, column, mask)| match hash_form(column, &mask) {
+            Some(HashForm::Text(length)) => length <= length_max,
+            Some(HashForm::Other(_)) | None => length_max == usize::MAX,
+        };
+        if operand.sources.iter().filter_map(|source| lookup.find(*source)).all(fits) {
+            sum.is_transformed |= operand.is_transformed;
+            return add_unchanged(sum, operand);
+        }
+    }
+
     if !operand.sources.is_empty() {
         sum.sources.push(OTHER_VALUE);
     }
     add_computed(pass, sum, operand);
+}
+
+/// Returns the number of characters that a cast to a string type keeps, or `None` for another type.
+fn text_length_max(target: &pb::TypeName) -> Option<usize> {
+    let name = target.names.last().and_then(parse::as_string)?;
+    match target.typmods.as_slice() {
+        [] if name == "varchar" || is_text(name) => Some(usize::MAX),
+        [Node { node: Some(NodeEnum::AConst(length)) }] if name == "varchar" => match &length.val {
+            Some(pb::a_const::Val::Ival(length)) => usize::try_from(length.ival).ok(),
+            _ => None,
+        },
+        _ => None,
+    }
 }
 
 /// Adds a function call to `sum`.
