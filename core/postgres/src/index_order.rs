@@ -177,9 +177,19 @@ fn view_may_read_columns(
     let analysis = crate::analyze(definition, catalog, names);
     let facts = analysis.facts();
     let mut reads = facts.reads.iter().filter(|read| read.oid == table.oid);
-    // A function can read any column.
-    facts.may_run_user_code(writ_model::config::DatabaseEngine::Postgresql)
+    // A function can read any column. Compiled code is opaque unless it is known to use only its arguments.
+    !facts.opaque.is_empty()
+        || !facts.functions.iter().all(|name| is_built_in_or_compiled(catalog, name))
         || reads.any(|read| columns.iter().any(|column| read.columns.contains(&column.name)))
+}
+
+/// Returns true if every overload of a qualified function name is the server's own or compiled, as the operators of `citext` are.
+fn is_built_in_or_compiled(catalog: &Catalog, qualified_name: &str) -> bool {
+    let Some((schema, name)) = qualified_name.split_once('.') else { return false };
+    let mut overloads = catalog.functions_named(name).filter(|it| it.schema == schema).peekable();
+    schema == "pg_catalog"
+        || (overloads.peek().is_some()
+            && overloads.all(|it| matches!(it.language.as_str(), "c" | "internal")))
 }
 
 fn names_masked_column(catalog: &Catalog, masks: &ColumnMasks, write: &RelationUse) -> bool {
