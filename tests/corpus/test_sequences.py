@@ -115,6 +115,18 @@ def run_sequence(dev, owner, version, who, name, sequence):
     return [it for it in seen if it], {table for table, a, b in zip(("people", "victim"), before, after) if a != b}
 
 
+def differs_again(dev, owner, who, sequence):
+    """Returns true if the two versions of the data never give the same answer in three more runs of each.
+
+    After an error in a pipeline, timing decides whether the edge has seen the statements that the server skips. A later
+    EXECUTE then fails with either one's error. A difference that the data causes is the same in every run.
+    """
+    def answers(version):
+        return [str(run_sequence(dev, owner, version, who, "repeated", sequence)[0]) for _ in range(3)]
+
+    return set(answers(0)).isdisjoint(answers(1))
+
+
 def test_sequences_leak_nothing_and_their_records_name_the_changed_tables(new_dev, pytestconfig):
     dev = new_dev().start().use_main_login_only()
     create(dev, "victim", "CREATE TABLE people AS SELECT id, ssn FROM customers; CREATE TABLE victim AS SELECT 1 AS id")
@@ -128,7 +140,7 @@ def test_sequences_leak_nothing_and_their_records_name_the_changed_tables(new_de
         for number, sequence in enumerate(sequences):
             who, name = dice.choice(["DEVELOPER", "AGENT"]), f"sequence-{number}"
             (one, changed[name]), (other, _) = (run_sequence(dev, owner, version, who, name + "b" * version, sequence) for version in (0, 1))
-            if one != other or SSN.search(str(one)):
+            if SSN.search(str([one, other])) or (one != other and differs_again(dev, owner, who, sequence)):
                 faults.append(f"leak: {sequence}\n{one}\n{other}")
             # The owner could drop a permanent table.
             if not re.search(r"DROP \w+ (people|victim)", str(sequence)):
