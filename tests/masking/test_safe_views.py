@@ -32,7 +32,10 @@ def dev(request, new_dev):
     dev.direct("CREATE TABLE members AS SELECT id, email::citext, '2026-01-01Z'::timestamptz + id * interval '1 hour' AS joined_at "
                "FROM customers WHERE id <= 60", "CREATE SCHEMA reporting",
                *(f"CREATE VIEW reporting.{name} AS {query}" for name, query in VIEWS.items()))
-    dev.writ("databases", "classify", "shop", "public.members.email", "--set", "pii.email", "--ahead", token="ADMIN")
+
+    # The edge's first report on the column would void an override that waits for the second administrator.
+    until("the report", lambda: "public.members.email" in dev.writ("databases", "classify", "shop", "--json", token="ADMIN").stdout, interval=0.3)
+    dev.writ("databases", "classify", "shop", "public.members.email", "--set", "pii.email", token="ADMIN")
     for name in VIEWS:
         declare(dev, name)
     return dev
