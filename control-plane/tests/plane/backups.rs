@@ -94,8 +94,11 @@ async fn backup_taken_under_load_restores_to_a_working_control_plane() {
     let file = kept.path().join("first.backup");
     let (last, key) = back_up(&world, &file).await;
     let key = key.expect("a new key");
-    // The next one opens with the same key, and has what came since.
-    epochs.changed().await.expect("it runs");
+    // The next one opens with the same key, and has what came since. The first write to finish may be in this backup.
+    epochs.mark_unchanged();
+    for _ in 0..2 {
+        epochs.changed().await.expect("it runs");
+    }
     let next = kept.path().join("next.backup");
     let (later, none) = back_up(&world, &next).await;
     assert!(later > last && none.is_none(), "{later} after {last}");
