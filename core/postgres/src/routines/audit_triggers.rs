@@ -7,6 +7,7 @@ use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, Relation};
 
 use crate::routines::body_tokens::{has_row_star, has_token, neighbor};
+use crate::routines::trigger_assignments::assignment_at;
 use crate::routines::trigger_reads::{CodeIndex, is_trigger_row};
 
 /// Columns that a trigger writes, and the tokens of the written values.
@@ -67,10 +68,14 @@ impl<'t> TriggerBodyScan<'_, 't> {
         index: usize,
         writes: &mut Vec<StoredColumns<'t>>,
     ) {
-        let Some(name_and_parenthesis) = statement.get(index..index + 2) else { return };
-        if neighbor(statement, index, 1) != "(" {
-            return;
-        }
+        // A call has the form `f(…)` or `row.f`.
+        let call = match (neighbor(statement, index, -1), neighbor(statement, index, 1)) {
+            (_, "(") => statement.get(index..index + 2),
+            (".", _) => statement.get(index - 1..=index),
+            _ => None,
+        };
+        let Some(call) = call else { return };
+
         let source_tokens = match parse_paren_list(statement, index + 1) {
             Some((_, end)) if !has_token(statement, "execute") => {
                 statement.get(index..end).unwrap_or(statement)
@@ -78,7 +83,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
             _ => statement,
         };
 
-        for function in code.code_used_by(name_and_parenthesis) {
+        for function in code.code_used_by(call) {
             let scan = TriggerBodyScan { tokens: function.tokens(), ..*self };
             for write in scan.direct_writes() {
                 let is_constant = is_clock_or_role(write.source_tokens);
@@ -194,13 +199,13 @@ impl<'t> TriggerBodyScan<'_, 't> {
                 // The positions are unknown, so the whole statement is the source of every column.
                 let copies_only_rows = has_row_star(source)
                     && !has_trigger_column(&split_list(source, "from").concat());
+                let namesakes = columns_filled_from_namesakes(statement, relation);
                 for name in &names {
-                    let is_field = source.windows(2).any(|pair| pair == [".", name]);
-                    let is_copied = copies_only_rows || is_dynamic && is_field;
+                    let is_copied = copies_only_rows || is_dynamic && namesakes.contains(name);
                     writes.push(StoredColumns {
                         columns: columns_matching(relation, |column| column == name),
                         source_tokens: statement,
-                        by_name: is_copied && column_list.is_none(),
+                        by_name: is_copied && column_list.is_none() && !self.assigns_field(name),
                         statement,
                     });
                 }
@@ -210,6 +215,16 @@ impl<'t> TriggerBodyScan<'_, 't> {
                 writes.extend(set_clause_columns(relation, set_clause, statement));
             }
         }
+    }
+
+    /// Returns true if the body may assign to the field `name` of a row variable. A field of NEW has its own sources.
+    fn assigns_field(&self, name: &str) -> bool {
+        self.tokens.split(|token| token == ";").any(|statement| {
+            (0..statement.len()).any(|index| {
+                !is_trigger_row(neighbor(statement, index, 0))
+                    && assignment_at(statement, index).is_some_and(|it| it.target == Some(name))
+            })
+        })
     }
 
     /// Returns the tokens that follow the `DO UPDATE` of an upsert, if there is one.
@@ -245,6 +260,36 @@ impl<'t> TriggerBodyScan<'_, 't> {
             found.extend(set_clause_columns(relation, rest, statement));
         }
     }
+}
+
+/// Returns the columns of `relation` that the dynamic INSERT in `statement` fills with only a field of the same name, as in
+/// `(id) VALUES ($1.id)` or `(id) VALUES ($1) USING NEW.id`.
+fn columns_filled_from_namesakes(statement: &[String], relation: &Relation) -> Vec<String> {
+    let Some(keyword) = statement.iter().position(|token| token == "values") else { return vec![] };
+    let Some((values, _)) = parse_paren_list(statement, keyword + 1) else { return vec![] };
+
+    let list =
+        (0..keyword).filter_map(|at| parse_paren_list(statement, at)).find(|it| it.1 == keyword);
+    let names: Vec<String> = match list {
+        Some((listed, _)) => listed.iter().map(|name| name.concat()).collect(),
+        None => relation.columns.iter().map(|column| column.name.to_lowercase()).collect(),
+    };
+
+    let using_clause = statement.rsplit(|token| token == "using").next().unwrap_or_default();
+    let parameters = split_list(using_clause, "execute");
+
+    let mut filled = Vec::new();
+    for (name, value) in names.into_iter().zip(values) {
+        let number = value.concat().parse::<usize>().ok();
+        let parameter = number.and_then(|number| parameters.get(number.checked_sub(1)?));
+
+        let tokens = parameter.unwrap_or(&value).iter().map(String::as_str);
+        let words: Vec<&str> = tokens.filter(|token| !matches!(*token, "(" | ")")).collect();
+        if matches!(words.as_slice(), [_row, ".", field] if *field == name) {
+            filled.push(name);
+        }
+    }
+    filled
 }
 
 /// Returns true if `tokens` have a column of NEW or OLD.

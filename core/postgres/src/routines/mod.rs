@@ -17,6 +17,7 @@ pub(crate) mod refcursors;
 mod shared_columns;
 pub(crate) mod skipped_calls;
 pub(crate) mod special_calls;
+mod trigger_assignments;
 pub(crate) mod trigger_events;
 mod trigger_reads;
 pub(crate) mod trigger_writes;

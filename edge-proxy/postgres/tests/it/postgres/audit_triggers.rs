@@ -161,7 +161,22 @@ fn only_the_columns_that_can_receive_a_value_derive_from_it() {
 }
 
 /// Each trigger body, with the event of its trigger, copies `people.ssn` to `copy.v`.
-const INDIRECT_COPIES: [(&str, &str); 14] = [
+const INDIRECT_COPIES: [(&str, &str); 20] = [
+    (
+        "AFTER UPDATE ON people",
+        "EXECUTE 'INSERT INTO copy (v, k) VALUES ($1, $2)' USING NEW.ssn, NEW.v",
+    ),
+    ("AFTER UPDATE ON people", "PERFORM (NEW).remember"),
+    ("AFTER UPDATE ON people", "DECLARE r people := NEW; BEGIN PERFORM r.remember; END"),
+    (
+        "AFTER UPDATE ON people",
+        "EXECUTE 'INSERT INTO copy (id, v) VALUES ($1.id, $1.v || $1.ssn)' USING NEW",
+    ),
+    ("AFTER UPDATE ON people", "EXECUTE 'INSERT INTO copy (k, v) VALUES ($1.v, $1.ssn)' USING NEW"),
+    (
+        "AFTER UPDATE ON people",
+        "DECLARE r copy; BEGIN r.v := NEW.v || NEW.ssn; INSERT INTO copy SELECT r.*; END",
+    ),
     ("INSTEAD OF UPDATE ON renaming", "INSERT INTO copy (id, v) VALUES (OLD.id, OLD.number)"),
     ("AFTER UPDATE ON people", "INSERT INTO outer_copy (w) VALUES (NEW.ssn)"),
     ("AFTER UPDATE ON people_1", "INSERT INTO copy (v) VALUES (NEW.ssn)"),
@@ -199,14 +214,16 @@ const NO_COPIES: [(&str, &str); 4] = [
 fn copies_through_views_partitions_and_returned_rows_are_detected() {
     let server = PostgresServer::start();
     let schema = "
-        CREATE TABLE people (id int, ssn text, k text) PARTITION BY RANGE (id);
+        CREATE TABLE people (id int, ssn text, k text, v text) PARTITION BY RANGE (id);
         CREATE TABLE people_1 PARTITION OF people DEFAULT;
         CREATE VIEW renaming AS SELECT id, ssn AS number FROM people;
         CREATE TABLE copy (id int, k text, v text);
-        CREATE TABLE history (op text, id int, ssn text, k text, at timestamptz);
+        CREATE TABLE history (op text, id int, ssn text, k text, v text, at timestamptz);
+        CREATE TABLE shifted (id int, k text, v text, ssn text);
         CREATE TABLE other (v int);
         CREATE VIEW inner_copy AS SELECT v AS w FROM copy;
         CREATE VIEW outer_copy AS SELECT w FROM inner_copy;
+        CREATE FUNCTION remember(r people) RETURNS void LANGUAGE sql AS 'INSERT INTO copy (v) VALUES (r.ssn)';
         CREATE FUNCTION filled(r copy) RETURNS copy LANGUAGE sql AS 'SELECT r.id, r.k, ssn FROM people';";
     assert_eq!(server.run_script(schema), "");
 
@@ -225,10 +242,15 @@ fn copies_through_views_partitions_and_returned_rows_are_detected() {
     assert!(find_copies(("AFTER UPDATE ON people", "OLD.k := NEW.ssn")).contains("people.k"));
     // The row's second field lands in a column that has the name of its third.
     assert!(
-        find_copies(("AFTER UPDATE ON people", "INSERT INTO copy SELECT NEW.*")).contains("copy.k")
+        find_copies(("AFTER UPDATE ON people", "INSERT INTO shifted SELECT NEW.*"))
+            .contains("shifted.k")
     );
     for (body, expected) in [
         ("INSERT INTO history SELECT TG_OP, NEW.*, now()", "history.ssn"),
+        (
+            "EXECUTE 'INSERT INTO copy (id, k, v) VALUES (($1).id, $1.k, $1.ssn)' USING NEW",
+            "copy.v",
+        ),
         (
             "IF TG_OP = 'UPDATE' THEN INSERT INTO copy VALUES (NEW.id, 'number set', NEW.ssn); END IF",
             "copy.v",
