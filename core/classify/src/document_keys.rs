@@ -138,9 +138,19 @@ fn may_identify_person(words: &[String], texts: &[&str]) -> bool {
         decimals >= COORDINATE_DECIMALS_MIN && degrees.abs() <= DEGREES_MAX
     };
 
-    let may_identify =
-        |text: &str| is_long_number(text) || is_coordinate(text) || may_be_user_name(text);
-    percent_matching(texts, may_identify) >= 50
+    let may_identify = |text: &str| {
+        is_long_number(text)
+            || is_coordinate(text)
+            || may_be_user_name(text)
+            || is_capitalized_word(text)
+    };
+    words.last().is_some_and(|word| word == "pin") || percent_matching(texts, may_identify) >= 50
+}
+
+/// Returns true for a word such as a surname that no list has.
+fn is_capitalized_word(text: &str) -> bool {
+    let mut letters = text.chars();
+    letters.next().is_some_and(char::is_uppercase) && letters.all(char::is_lowercase)
 }
 
 /// Returns true if the last key of a path suggests sensitive data, alone or together with the keys above it.
