@@ -360,11 +360,12 @@ fn classification_effect(
     column: &ColumnRef,
     new: Option<&ColumnClassification>,
 ) -> Effect {
-    // Without a manual tag, the column has the tag that the scan has detected, if any.
+    // Without a manual tag, the column has the tag that the scan has detected, if any. A first scan that finds none changes
+    // nothing that an approver has seen.
     let stored = state.classifications.get(database);
     let detected =
         stored.and_then(|stored| stored.detected.iter().find(|entry| entry.column == *column));
-    let detected_tag = detected.map(|entry| tag_name(entry.tag.as_ref()));
+    let detected_tag = detected.and_then(|entry| entry.tag.as_ref()).map(Tag::as_str);
 
     let tag_json = |tag: Option<&str>, source: &str, reason: Option<&str>| {
         json!({
