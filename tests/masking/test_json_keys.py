@@ -57,6 +57,8 @@ REFUSED = [
     """SELECT id FROM replies WHERE body @> '{"risk": 1, "buyer": {"last_name": "Smith"}}'""",
     """SELECT id FROM replies WHERE '{"receipt_email": "x"}' <@ body""",
     "SELECT id FROM replies WHERE body::text LIKE '%billing%'",
+    "SELECT substring(body::text FROM 'billing@[a-z0-9.]+') FROM replies",
+    "SELECT split_part(body::text, 'receipt_email', 2) FROM replies",
     "SELECT id FROM replies ORDER BY body->>'receipt_email'",
     "SELECT json_agg(id ORDER BY body->>'receipt_email') FROM replies",
     "SELECT key FROM replies, jsonb_each(body)",
@@ -107,6 +109,9 @@ def test_harmless_keys_give_the_real_answer_and_other_keys_an_error(dev):
     assert [json.loads(it) for it in outcome(dev, "SELECT body, raw FROM replies WHERE id = 2").split("|")] == [SHOWN, SHOWN]
     assert {sql: outcome(dev, sql) for sql in EXACT} == {sql: dev.direct(sql) for sql in EXACT}
     assert {sql: found[:200] for sql in REFUSED if HIDDEN_KEY not in (found := outcome(dev, sql))} == {}
+    copied = "CREATE TEMP TABLE kept AS SELECT * FROM replies; SELECT body->>'{}' FROM kept WHERE id = 41"
+    assert outcome(dev, copied.format("decline_code"), "DEVELOPER").endswith("expired_card")
+    assert HIDDEN_KEY in outcome(dev, copied.format("receipt_email"), "DEVELOPER")
     assert "NOTICE" not in dev.psql("ANALYST", EXACT[2], check=False).stderr
 
     # Negative control: without the refusal, the answer is a false NULL.
@@ -175,7 +180,7 @@ def test_a_masked_copy_never_replaces_the_document(dev, column, wrap):
 
         (shown,) = session.execute(f"SELECT {column} FROM replies WHERE id = 200").fetchone()
         save(shown)
-        for copy in {**shown, "risk": 1}, {"risk": 1, "decline_code": "none"}, {"buyer": shown["buyer"], "new": 1}, {"risk": -1, "new": 1}:
+        for copy in {**shown, "risk": 1}, {"risk": 1, "decline_code": "none"}, {"buyer": shown["buyer"], "new": 1}, {"risk": -1, "new": 1}, {}, [{"risk": 1}]:
             with pytest.raises(psycopg.errors.InsufficientPrivilege, match="a copy that lacks its masked keys"):
                 save(copy)
 
@@ -187,11 +192,13 @@ def test_a_masked_copy_never_replaces_the_document(dev, column, wrap):
                 session.execute(sql)
         assert real() == before
 
-        # Negative control: a document can be replaced on purpose.
-        save({})
-        save({"risk": 1})
-        assert real() == {"risk": 1}
-        save({})
+        # Negative control: a document can be replaced on purpose. This one then has no harmless key.
+        save(None)
+        save({"receipt_email": "a@example.com"})
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="store 'null' first"):
+            save({"risk": 1})
+        assert real() == {"receipt_email": "a@example.com"}
+        save(None)
         save(before)
         assert real() == before
 
@@ -203,6 +210,9 @@ def test_one_key_of_a_masked_document_can_be_changed(dev):
     assert "passes through a masked key" in outcome(dev, "UPDATE replies SET body['receipt_email']['x'] = '1' WHERE id = 201", "DEVELOPER")
     assert "lacks its masked keys" in outcome(dev, f"UPDATE replies SET body['buyer'] = '{json.dumps(SHOWN['buyer'])}' WHERE id = 201", "DEVELOPER")
     assert "lacks its masked keys" in outcome(dev, """UPDATE replies SET body['buyer'] = '{"tier": "none"}' WHERE id = 201""", "DEVELOPER")
+    for assignment in """body['items'] = '[{"count": 1}]'""", """body['items'][0] = '{"count": 1}'""":
+        assert "lacks its masked keys" in outcome(dev, f"UPDATE replies SET {assignment} WHERE id = 201", "DEVELOPER")
+    assert dev.psql("DEVELOPER", """UPDATE replies SET body['tags'] = '["retry", "web"]' WHERE id = 201""") == "UPDATE 1"
 
     returned = dev.psql("DEVELOPER", """UPDATE replies SET body['beta'] = 'true', body['buyer']['tier'] = '"gold"' WHERE id = 201 RETURNING body""")
     assert "gold" in returned and "Smith" not in returned and "beta" not in returned

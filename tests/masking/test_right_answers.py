@@ -23,6 +23,7 @@ EXACT = [
     "SELECT count(*) FROM customers WHERE email IN (SELECT email FROM signups)",
     "SELECT count(*) FROM customers c WHERE NOT EXISTS (SELECT FROM signups s WHERE s.email = c.email)",
     "SELECT count(*) FROM (SELECT email FROM customers INTERSECT SELECT email FROM signups) both_tables",
+    "SELECT count(DISTINCT email) FROM (SELECT email FROM customers UNION ALL SELECT email FROM signups) e",
     "SELECT count(*) FROM (SELECT lower(email) FROM signups GROUP BY 1 HAVING count(*) > 1) repeated",
     "SELECT max(n) FROM (SELECT count(*) OVER (PARTITION BY email) n FROM signups) counted",
     "SELECT count(*) FILTER (WHERE email IS NULL), sum(CASE WHEN email IS NOT NULL THEN 1 ELSE 0 END) FROM signups",
@@ -74,6 +75,7 @@ WRONG = {
     "SELECT count(*) FROM customers JOIN short_signups USING (email)": "never equal",
     "SELECT count(*) FROM customers WHERE email IN (SELECT email FROM short_signups)": "never equal",
     "SELECT email FROM customers EXCEPT SELECT email FROM short_signups": "never equal",
+    "SELECT count(DISTINCT email) FROM (SELECT email FROM customers UNION ALL SELECT email FROM short_signups) e": "never equal",
 }
 
 
@@ -140,14 +142,14 @@ def hashed_for_developer(dev):
     use_policy(dev, HASHED_EMAILS)
 
 
-def test_a_hash_is_not_compared_with_a_temporary_table_or_a_list_of_parameters(dev, hashed_for_developer):
+def test_a_hash_is_not_compared_with_real_values_in_a_temporary_table_or_a_list(dev, hashed_for_developer):
     with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as developer:
         developer.execute("CREATE TEMP TABLE wanted (id int, email text)")
         for sql in ("SELECT c.id FROM customers c JOIN wanted w ON w.email = c.email",
                     "SELECT c.id FROM customers c JOIN (SELECT * FROM wanted) w ON w.email = c.email",
                     "SELECT count(*) FROM customers JOIN wanted USING (email)",
                     "SELECT id, email FROM signups EXCEPT SELECT * FROM wanted"):
-            with pytest.raises(psycopg.errors.InsufficientPrivilege, match="(?s)never equals a real value.*subquery"):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege, match="never equals a real value"):
                 developer.execute(sql)
         with pytest.raises(psycopg.errors.InsufficientPrivilege, match="never equals a real value"):
             developer.execute("SELECT id FROM customers WHERE email IN (SELECT unnest(%s::text[]))", [["ann@example.com"]])
@@ -155,10 +157,41 @@ def test_a_hash_is_not_compared_with_a_temporary_table_or_a_list_of_parameters(d
         assert developer.execute("SELECT email FROM (SELECT id FROM wanted) w JOIN customers USING (id)").fetchall() == []
 
 
+@pytest.mark.parametrize("copy", [
+    "CREATE TEMP TABLE kept AS SELECT * FROM customers",
+    "SELECT * INTO pg_temp.kept FROM customers",
+    "CREATE TEMP TABLE kept AS TABLE customers WITH NO DATA; INSERT INTO kept SELECT * FROM customers",
+    "CREATE TEMP TABLE kept (id int, email text, birth_date date); INSERT INTO kept (id) SELECT id FROM customers WHERE id < 9; "
+    "UPDATE kept SET email = c.email, birth_date = c.birth_date FROM customers c WHERE c.id = kept.id",
+    "CREATE TEMP TABLE first (a, b, c) AS SELECT id, email, birth_date FROM customers; "
+    "CREATE TEMP TABLE kept (birth_date date, email text, id int); INSERT INTO kept (id, email, birth_date) TABLE first",
+])
+def test_a_copy_in_a_temporary_table_has_the_rules_of_its_masks(dev, hashed_for_developer, copy):
+    oldest = "SELECT min(birth_date) FROM kept"
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as developer, psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as other:
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="customers.birth_date is masked"):
+            developer.execute(f"{copy}; {oldest}")
+        for statement in copy.split("; "):
+            developer.execute(statement)
+
+        for sql in oldest, "SELECT count(*) FROM kept WHERE email LIKE '%.org'":
+            with pytest.raises(psycopg.errors.InsufficientPrivilege, match="wrong answer"):
+                developer.execute(sql)
+        (joined,) = developer.execute("SELECT count(*) FROM kept JOIN customers USING (email) WHERE kept.id < 9").fetchone()
+        assert joined == 8
+
+        # The same name has other data in another session, and after the table is replaced.
+        developer.execute("DROP TABLE kept")
+        for session in other, developer:
+            session.execute("CREATE TEMP TABLE kept AS SELECT DATE '2001-02-03' AS birth_date")
+            assert str(session.execute(oldest).fetchone()[0]) == "2001-02-03"
+
+
 @pytest.mark.parametrize("column", ["birth_date", "email"])
 def test_a_mask_chooses_rows_only_if_the_result_shows_it(dev, column):
     top = f"SELECT id FROM customers ORDER BY {column} DESC, id LIMIT 3"
-    for sql in (top, f"SELECT id FROM customers ORDER BY {column} OFFSET 3",
+    for sql in (top, f"SELECT id FROM customers ORDER BY {column} OFFSET 3", f"SELECT id FROM customers ORDER BY {column}",
+                f"SELECT * FROM (SELECT id FROM customers ORDER BY {column}) ranked LIMIT 3",
                 f"SELECT id FROM customers ORDER BY {column} FETCH FIRST 3 ROWS ONLY",
                 f"SELECT DISTINCT ON (id % 2) id FROM customers ORDER BY id % 2, {column} DESC",
                 f"SELECT id FROM (SELECT * FROM customers ORDER BY {column} LIMIT 3) top",
@@ -167,10 +200,10 @@ def test_a_mask_chooses_rows_only_if_the_result_shows_it(dev, column):
                 f"SELECT array_agg(id ORDER BY {column} DESC) FROM customers"):
         assert re.search(rf"customers.{column} is \w+ for you.*wrong answer", outcome(dev, sql)), sql
 
-    for sql in (f"SELECT id FROM customers ORDER BY {column}", f"SELECT * FROM customers ORDER BY {column} LIMIT 3 OFFSET 3",
+    for sql in (f"SELECT * FROM customers ORDER BY {column}", f"SELECT * FROM customers ORDER BY {column} LIMIT 3 OFFSET 3",
                 f"SELECT c.id, c.{column} AS shown FROM customers c ORDER BY c.{column} LIMIT 3",
                 f"SELECT id AS {column} FROM customers ORDER BY {column} LIMIT 3",
-                f"SELECT count(*) FROM (SELECT id FROM customers ORDER BY {column}) counted",
+                f"SELECT count(*) FROM (SELECT id FROM customers ORDER BY {column}) counted LIMIT 5",
                 f"SELECT json_agg(c ORDER BY {column}) FROM customers c WHERE id < 3"):
         assert "ERROR" not in outcome(dev, sql), sql
 
@@ -189,6 +222,8 @@ EXACT_BY_YEAR = [
     "SELECT avg(2027 - date_part('year', birth_date)) FROM (SELECT * FROM customers) c",
     "SELECT count(*) FROM customers WHERE birth_date >= '1980-01-01'",
     "SELECT count(*) FROM customers WHERE birth_date BETWEEN '1980-01-01' AND DATE '1989-12-31'",
+    "SELECT count(*) FROM customers WHERE '1980-01-01' <= birth_date AND '1989-12-31' >= birth_date",
+    "SELECT extract(year FROM min(birth_date)) FROM customers",
     "SELECT extract(year FROM at AT TIME ZONE 'UTC'), count(*) FROM births GROUP BY 1 ORDER BY 1",
 ]
 WRONG_BY_YEAR = [
@@ -196,6 +231,7 @@ WRONG_BY_YEAR = [
     "SELECT count(*) FROM customers WHERE birth_date > '1980-01-01'",
     "SELECT count(*) FROM customers WHERE birth_date BETWEEN '1980-03-01' AND '1980-09-30'",
     "SELECT count(*) FROM customers WHERE extract(month FROM birth_date) = 5",
+    "SELECT count(*) FROM customers WHERE '1980-01-01' < birth_date",
     "SELECT count(DISTINCT birth_date) FROM customers",
     "SELECT avg(age('2027-01-01', birth_date)) FROM customers",
     "SELECT extract(year FROM later) FROM (SELECT id, birth_date + 200 AS later FROM customers) c ORDER BY id",

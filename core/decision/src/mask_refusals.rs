@@ -48,15 +48,15 @@ pub fn computation_refusal(
             format!("only select it, compare it for equality, join, group or count, also through lower() or a cast to text. Otherwise, {access_hint}"),
         ),
         MaskMisuse::HashLengths => (
-            "is hashed for you, and is compared with hashes of another length or type, which are never equal".to_owned(),
+            "is hashed for you, and is compared or combined with hashes of another length or type, which are never equal".to_owned(),
             "ask an administrator to mask both columns with a hash(N) that fits the shorter one".to_owned(),
         ),
         MaskMisuse::HashAndValue => (
             "is hashed for you, so it never equals a real value".to_owned(),
-            format!("compare it with another hashed column, or with a hash that you have selected. Use a subquery in place of a temporary table. Otherwise, {access_hint}"),
+            format!("compare it with another hashed column, or with a hash that you have selected. Otherwise, {access_hint}"),
         ),
         MaskMisuse::HiddenOrder => (
-            "is masked for you, so choosing, numbering or collecting rows in its order would give a wrong answer".to_owned(),
+            "is masked for you, so sorting by it would give a wrong answer".to_owned(),
             format!("sort by another column, or {access_hint}"),
         ),
         MaskMisuse::HiddenKey => (

@@ -57,6 +57,15 @@ pub enum Derivation {
     Unknown,
 }
 
+/// A column of a query or of a temporary table, with its lineage.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct TracedColumn {
+    /// The column's name. It is empty if it is not known.
+    pub name: String,
+    /// The origin of its values.
+    pub value: ValueLineage,
+}
+
 /// The lineage of one result column or stored value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ValueLineage {

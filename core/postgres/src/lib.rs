@@ -49,7 +49,7 @@ pub use impact::{
 };
 pub use index_order::{indexes_ordered_by_masks, probes_index_order};
 pub use lineage::assignments::column_assignments;
-pub use lineage::{HashParameter, MaskComputation, unmasked_view_columns};
+pub use lineage::{HashParameter, MaskComputation, MaskUses, unmasked_view_columns};
 pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
 pub use mask_sql::write_back::MaskWriteBack;
 pub use mask_sql::write_back::OmissionRule;
@@ -58,6 +58,7 @@ pub use masking::mask_write_back::{
 };
 pub use masking::safe_views::safe_view_tag;
 pub use names::search_path::{DefaultSearchPath, NameContext, parse_search_path};
+pub use names::temporary_copies::TemporaryCopies;
 use pg_query::protobuf as pb;
 pub use rare_sql::RareSql;
 pub use relation_masks::{
@@ -156,10 +157,8 @@ pub struct RewriteOutcome {
     /// True if the statement names a relation with masked columns but uses none of them, and was
     /// rewritten only as a precaution.
     pub is_precaution: bool,
-    /// The masked columns that the statement filters, joins, groups or aggregates. Its result is computed from their masks.
-    pub mask_computations: Vec<MaskComputation>,
-    /// The parameters that it compares with hashed columns.
-    pub hash_parameters: Vec<HashParameter>,
+    /// What the statement does with masks.
+    pub mask_uses: MaskUses,
     /// True if the statement is an EXPLAIN that asked for estimates, and the rewrite turned them off.
     pub costs_disabled: bool,
     /// The number of values that `Match` filters compare with real values.
@@ -637,10 +636,39 @@ impl Analysis {
         let constants = side_channels::masks_for_estimates(masks, &self.facts);
         let with_estimates =
             constants.and_then(|it| self.rewrite_with_masks(catalog, names, &it, true).ok());
-        match with_estimates.filter(|it| it.mask_computations.is_empty()) {
-            Some(outcome) => Ok(outcome),
-            None => self.rewrite_with_masks(catalog, names, masks, false),
+        let mut outcome = match with_estimates.filter(|it| it.mask_uses.computations.is_empty()) {
+            Some(outcome) => outcome,
+            None => self.rewrite_with_masks(catalog, names, masks, false)?,
+        };
+
+        if !names.temporary_copies.is_empty() && !self.reads_masked_columns(catalog, masks) {
+            outcome.mask_uses = self.uses_of_temporary_copies(catalog, names, masks);
         }
+        Ok(outcome)
+    }
+
+    /// Returns what a query string that reads no masked column does with the masks in temporary tables.
+    fn uses_of_temporary_copies(
+        &self,
+        catalog: &Catalog,
+        names: &NameContext,
+        masks: &ColumnMasks,
+    ) -> MaskUses {
+        let uses = parse::with_enough_stack(&self.text, REWRITE_EXTRA_DEPTH, || {
+            let tree = parse::parse(&self.text)?;
+            let matched_filters = BTreeSet::new();
+            Ok(Some(lineage::find_computations_on_masks(
+                &tree,
+                &self.facts,
+                catalog,
+                names,
+                masks,
+                &matched_filters,
+            )))
+        });
+
+        // Text that cannot be parsed is opaque, and is decided as such.
+        uses.unwrap_or_default()
     }
 
     /// Rewrites the query string to read `masks` in place of the masked columns. The default
@@ -755,8 +783,7 @@ impl Analysis {
             computations = find_computations(&parse::parse(text)?, &rewriter.matched_filters);
         }
         let outcome = self.print_rewrite(text, tree, rewriter, masks, needs)?;
-        let (mask_computations, hash_parameters) = computations;
-        Ok(Some(RewriteOutcome { mask_computations, hash_parameters, ..outcome }))
+        Ok(Some(RewriteOutcome { mask_uses: computations, ..outcome }))
     }
 
     /// Turns `tree`, which `rewriter` made from `text`, into the SQL to run.

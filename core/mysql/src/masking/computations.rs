@@ -1,6 +1,6 @@
 //! Finds computations on constant masks, whose results would be plausible wrong answers (E10).
 //!
-//! A column may stand by itself in a select list and in `ORDER BY`, but with `LIMIT` only in both. If it is NOT NULL, it may be
+//! A column may stand by itself in a select list and then also in `ORDER BY`. If it is NOT NULL, it may be
 //! tested for NULL and counted. Where rows are compared, as by `DISTINCT` and `GROUP BY`, it may stand beside its table's primary key.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -229,13 +229,14 @@ impl StatementMasker<'_, '_> {
         search: &mut ComputationSearch,
     ) -> bool {
         let mut is_selected = false;
-        let mut chooses_rows = false;
+        let mut orders_result = false;
         for at in self.analyzer.scan.start..self.analyzer.tokens.len() {
             let Some(column_use) = self.column_use_at(at, used, names) else { continue };
             let is_computed = match column_use {
                 ColumnPosition::Sorted => {
-                    let query = self.analyzer.scan.place(at).query;
-                    chooses_rows |= search.comparisons.limited_queries.contains(&query);
+                    let TokenPlace { query, output, .. } = self.analyzer.scan.place(at);
+                    orders_result |= output == QueryOutput::Statement
+                        || search.comparisons.limited_queries.contains(&query);
                     false
                 }
                 ColumnPosition::Selected(alias) => {
@@ -256,7 +257,7 @@ impl StatementMasker<'_, '_> {
         }
 
         // The top three by a constant are any three rows, and only the mask in the result shows that.
-        chooses_rows && !is_selected
+        orders_result && !is_selected
     }
 
     /// Returns how the token at `at` uses the column of `used` that has these names, or `None` if

@@ -65,6 +65,8 @@ fn statements_that_cannot_be_masked_are_refused_only_with_masks() {
 fn a_constant_mask_may_only_be_selected_and_ordered() {
     for (sql, is_computed) in [
         ("SELECT ssn, p.ssn AS code FROM people p ORDER BY ssn DESC", false),
+        ("SELECT id FROM people ORDER BY ssn", true),
+        ("SELECT count(*) FROM (SELECT id FROM people ORDER BY ssn) p", false),
         ("SELECT count(ssn) FROM people", true),
         ("SELECT id FROM people WHERE ssn IS NOT NULL", true),
         ("SELECT ssn code FROM people", false),

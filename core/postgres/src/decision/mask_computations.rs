@@ -36,7 +36,7 @@ pub(crate) fn computation_denial(
         MaskMisuse::HashComputation => "a computation on a hash",
         MaskMisuse::HashLengths => "a comparison of hashes that are never equal",
         MaskMisuse::HashAndValue => "a comparison of a hash with a real value",
-        MaskMisuse::HiddenOrder => "a choice of rows by the order of a mask",
+        MaskMisuse::HiddenOrder => "an order by a mask that the result does not show",
         MaskMisuse::HiddenKey => "a use of the masked keys of a document",
         MaskMisuse::WithinPeriod(_) => "a computation on a truncated date",
     };
@@ -76,7 +76,9 @@ fn find_group_that_allows(request: &DecisionRequest<'_>, analysis: &Analysis) ->
         let Ok(masks) = policies.masks(&as_member, context, &used_columns) else { continue };
 
         let rewrite = analysis.rewrite_with_findings(request.catalog, request.names, &masks);
-        if rewrite.is_ok_and(|it| first_forbidden_column(&it.mask_computations, &masks).is_none()) {
+        if rewrite
+            .is_ok_and(|it| first_forbidden_column(&it.mask_uses.computations, &masks).is_none())
+        {
             candidates.push((masks.iter().count(), access.group));
         }
     }

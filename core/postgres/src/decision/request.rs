@@ -74,6 +74,8 @@ pub struct MaskingEffect {
     pub computed_on: Option<Arc<[ColumnRef]>>,
     /// The parameters that are compared with hashed columns, if there are any.
     pub hash_parameters: Option<Arc<Vec<HashParameter>>>,
+    /// The temporary tables that hold masks after the statement, if it changes them.
+    pub temporary_copies: Option<crate::TemporaryCopies>,
     /// True if the statement is an EXPLAIN whose estimates were turned off.
     pub costs_disabled: bool,
     /// True if the statement defines an object over masked columns.
@@ -322,7 +324,7 @@ impl DecisionRequest<'_> {
 
         // Filtering, joining, grouping or aggregating on masks gives a different answer than the
         // real values would, so it needs its own permission.
-        let computations = rewrite_result.mask_computations;
+        let computations = rewrite_result.mask_uses.computations;
         if let Some((column, misuse)) =
             mask_computations::first_forbidden_column(&computations, masks)
         {
@@ -368,15 +370,16 @@ impl DecisionRequest<'_> {
 
     /// Summarizes how a rewrite affects the query's result.
     fn masking_effect_of(&self, findings: &crate::RewriteOutcome) -> MaskingEffect {
-        let computations = findings.mask_computations.iter();
+        let computations = findings.mask_uses.computations.iter();
         let computed_columns: Arc<[_]> =
             computations.map(|computation| computation.column.clone()).collect();
 
-        let mut hash_parameters = findings.hash_parameters.clone();
+        let mut hash_parameters = findings.mask_uses.hash_parameters.clone();
         hash_parameters.retain(|parameter| !self.masks.may_compute_on_mask(&parameter.column));
 
         MaskingEffect {
             hash_parameters: (!hash_parameters.is_empty()).then(|| Arc::new(hash_parameters)),
+            temporary_copies: findings.mask_uses.temporary_copies.clone(),
             defines_over_masks: !findings.masked_definitions.is_empty(),
             is_precaution: findings.is_precaution,
             costs_disabled: findings.costs_disabled,

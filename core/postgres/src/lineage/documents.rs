@@ -14,7 +14,7 @@ use writ_model::{Column, ColumnRef, MaskKind};
 use super::helpers::is_column;
 use super::masked;
 use super::{LineageAccumulator, LineagePass, LineageScope};
-use crate::mask_sql::json_masks::steps_below;
+use crate::mask_sql::json_masks::{is_array_of_scalars, steps_below};
 use crate::mask_sql::mask_expressions::{is_constant, is_json};
 use crate::syntax_tree::parse;
 
@@ -72,7 +72,9 @@ pub(super) fn trace_operation<'a>(
 
 /// Returns true if the result of the function `name` depends on the keys or the form of a document.
 pub(super) fn looks_into_document(name: &str, preserves_masks: bool) -> bool {
-    name.starts_with("json") && (!preserves_masks || name.ends_with("_populate_record"))
+    let searches_text = matches!(name, "regexp_replace" | "split_part");
+    searches_text
+        || name.starts_with("json") && (!preserves_masks || name.ends_with("_populate_record"))
 }
 
 impl LineageAccumulator {
@@ -196,13 +198,6 @@ impl<'a> KeyAccess<'a> {
         }
         sum.add(&left.into_lineage(false));
     }
-}
-
-/// Returns true if the only harmless values below `path` are the elements of an array.
-fn is_array_of_scalars(keys: &BTreeSet<String>, path: &str) -> bool {
-    let elements = DocumentKeys::child_path(path, DocumentKeys::ELEMENT);
-    keys.iter().all(|key| *key == elements || DocumentKeys::step_below(path, key).is_none())
-        && keys.contains(&elements)
 }
 
 fn operator_name(operator: &pb::AExpr) -> Option<&str> {

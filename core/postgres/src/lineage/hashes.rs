@@ -158,7 +158,7 @@ fn trace_operator<'a>(
         pass.trace_optional_expr(operator.lexpr.as_deref(), scope, &mut operands);
         pass.trace_optional_expr(operator.rexpr.as_deref(), scope, &mut operands);
         sum.sources.push(OTHER_VALUE);
-        return add_computed(pass, sum, operands);
+        return add_computed(pass.mask_lookup(), sum, operands);
     }
 
     let left = trace_fields(pass, operator.lexpr.as_deref(), scope);
@@ -205,7 +205,7 @@ fn trace_subquery_test<'a>(
     for field in tested.iter().chain(&results) {
         operands.add(&field.value);
     }
-    add_computed(pass, sum, operands);
+    add_computed(pass.mask_lookup(), sum, operands);
 }
 
 /// An operand of an equality test, or one field of an operand that is a row.
@@ -262,7 +262,7 @@ fn trace_cast<'a>(
     if !operand.sources.is_empty() {
         sum.sources.push(OTHER_VALUE);
     }
-    add_computed(pass, sum, operand);
+    add_computed(pass.mask_lookup(), sum, operand);
 }
 
 /// Returns the number of characters that a cast to a string type keeps, or `None` for another type.
@@ -291,7 +291,7 @@ fn trace_call<'a>(
         if position == 1 && OFFSET_FUNCTIONS.contains(&name) {
             let mut offset = LineageAccumulator::new();
             pass.trace_expr(argument, scope, &mut offset);
-            add_computed(pass, sum, offset);
+            add_computed(pass.mask_lookup(), sum, offset);
         } else {
             pass.trace_expr(argument, scope, &mut inputs);
         }
@@ -314,7 +314,7 @@ fn trace_call<'a>(
         add_exact(sum, inputs);
     } else {
         sum.sources.push(OTHER_VALUE);
-        add_computed(pass, sum, inputs);
+        add_computed(pass.mask_lookup(), sum, inputs);
     }
 
     let mut filter = LineageAccumulator::new();
@@ -339,7 +339,7 @@ fn trace_window<'a>(
     pass.trace_exprs(&window.order_clause, scope, &mut order);
 
     add_exact(sum, partition);
-    add_computed(pass, sum, order);
+    add_computed(pass.mask_lookup(), sum, order);
 }
 
 /// Marks `both`, the sum of two values that are compared, as computed if a hash in one cannot equal the other.
@@ -368,6 +368,17 @@ pub(super) fn mark_if_never_equal(
         _ => MaskMisuse::HashAndValue,
     };
     mark_misused(pass, both, misuse);
+}
+
+/// Returns true if both values are hashed, and one real value would have a different hash in each.
+pub(super) fn have_different_forms(
+    lookup: MaskLookup<'_>,
+    left: &ValueLineage,
+    right: &ValueLineage,
+) -> bool {
+    let left_forms = hash_forms(lookup, left);
+    let right_forms = hash_forms(lookup, right);
+    !left_forms.is_empty() && !right_forms.is_empty() && left_forms != right_forms
 }
 
 /// Gives both operands of a set operation the same number of columns. The `*` of a temporary table counts as one.
@@ -501,11 +512,11 @@ fn add_exact(sum: &mut LineageAccumulator, input: LineageAccumulator) {
 
 /// Adds the input of an operation that is wrong on hashes.
 fn add_computed(
-    pass: &LineagePass<'_>,
+    lookup: MaskLookup<'_>,
     sum: &mut LineageAccumulator,
     mut input: LineageAccumulator,
 ) {
-    input.sources.retain(|source| pass.mask_lookup().find(*source).is_some());
+    input.sources.retain(|source| lookup.find(*source).is_some());
     input.aggregate |= !input.sources.is_empty();
     add_unchanged(sum, input);
 }

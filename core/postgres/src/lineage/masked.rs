@@ -15,8 +15,8 @@ use super::hashes::HashParameter;
 use super::helpers::is_column;
 use super::mask_lookup::MaskLookup;
 use super::{
-    LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn, ViewExpansion,
-    documents, ordering, periods,
+    LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TemporaryCopies, TracedColumn,
+    ViewExpansion, documents, ordering, periods,
 };
 use crate::mask_sql::{mask, mask_expressions};
 use crate::names::search_path::NameContext;
@@ -31,7 +31,7 @@ const MASK_PRESERVING_FUNCTIONS: &[&str] = &[
     "json_set", "json_strip_nulls", "array_to_string", "unnest", "first_value", "lag", "last_value", "lead", "nth_value",
     "btrim", "concat", "concat_ws", "encode", "format", "initcap", "left", "lower", "lpad", "ltrim", "quote_ident",
     "quote_literal", "quote_nullable", "regexp_replace", "replace", "right", "rpad", "rtrim", "split_part", "substr",
-    "substring", "text", "translate", "upper", "date", "host", "round", "timezone", "pg_typeof",
+    "text", "translate", "upper", "date", "host", "round", "timezone", "pg_typeof",
     "st_asbinary", "st_asewkb", "st_asewkt", "st_asgeojson", "st_astext",
 ];
 
@@ -60,8 +60,18 @@ pub struct MaskComputation {
     pub misuse: Option<MaskMisuse>,
 }
 
-/// Returns the masked columns of user tables that the statements compute with, also through views, and the
-/// parameters that they compare with hashed columns.
+/// What a query string does with masks, other than return them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MaskUses {
+    /// The masked columns that it filters, joins, groups or aggregates. Its result is computed from their masks.
+    pub computations: Vec<MaskComputation>,
+    /// The parameters that it compares with hashed columns.
+    pub hash_parameters: Vec<HashParameter>,
+    /// The temporary tables that hold masks afterwards, if it changes them.
+    pub temporary_copies: Option<TemporaryCopies>,
+}
+
+/// Finds the masked columns of user tables that the statements compute with, also through views and temporary tables.
 ///
 /// The client's query sees a mask in place of such a column's real value. A result such as
 /// `avg(salary)` is then wrong, but looks like a real answer.
@@ -72,18 +82,20 @@ pub(crate) fn find_computations_on_masks(
     names: &NameContext,
     masks: &ColumnMasks,
     matched_filters: &BTreeSet<i32>,
-) -> (Vec<MaskComputation>, Vec<HashParameter>) {
-    let mut pass = LineagePass::new(catalog, names, ViewExpansion::Views);
-    pass.masks = Some(masks);
-    pass.matched_filters = Some(matched_filters);
+) -> MaskUses {
+    let [mut pass, mut hash_pass] = [false, true].map(|checks_hashes| {
+        let mut pass = LineagePass::new(catalog, names, ViewExpansion::Views);
+        pass.masks = Some(masks);
+        pass.matched_filters = Some(matched_filters);
+        pass.checks_hashes = checks_hashes;
+        pass.copies.lookup.masks = Some(masks);
+        pass.copies.tables = names.temporary_copies.clone();
+        pass
+    });
     let (mut computed_columns, hidden_keys) = trace_computed_columns(&mut pass, tree);
 
     // Some computations on a hash are exact. A second pass finds the others.
-    let mut hash_pass = LineagePass::new(catalog, names, ViewExpansion::Views);
-    hash_pass.masks = Some(masks);
-    hash_pass.matched_filters = Some(matched_filters);
-    hash_pass.checks_hashes = true;
-    let (misused_hashes, _) = if reads_hash(facts, masks) {
+    let (misused_hashes, _) = if reads_hash(facts, masks) || !names.temporary_copies.is_empty() {
         trace_computed_columns(&mut hash_pass, tree)
     } else {
         Default::default()
@@ -112,7 +124,10 @@ pub(crate) fn find_computations_on_masks(
         };
         computations.push(MaskComputation { column, mask, misuse });
     }
-    (computations, hash_pass.hash_parameters)
+
+    let tables = pass.copies.tables;
+    let temporary_copies = (tables != names.temporary_copies).then_some(tables);
+    MaskUses { computations, hash_parameters: hash_pass.hash_parameters, temporary_copies }
 }
 
 /// Returns true if a relation that the statement reads has a hashed column.
@@ -280,7 +295,9 @@ pub(super) fn trace_call<'a>(
     if hides_masks(pass.mask_lookup(), name, call, &inputs) || call.agg_distinct {
         pass.mask_lookup().mark_computed_if_masked(&mut inputs);
     }
-    ordering::note_inherited_order(pass, name, call);
+    if ordering::follows_input_order(name, call) {
+        pass.choosing_keys.append(&mut pass.subquery_keys);
+    }
 
     // `into_lineage` loses the flag if some input is unknown, and a set changes the rows even if nobody reads
     // its values. The inputs are therefore recorded as grouping keys, which are reported as computations too.
@@ -363,8 +380,12 @@ pub(super) fn returns_set(name: &str) -> bool {
 /// Returns true if masks stay visible in the result of `call`, whose function is named `name`.
 fn preserves_masks(name: &str, call: &pb::FuncCall) -> bool {
     let listed_name = name.replacen("jsonb_", "json_", 1);
-    MASK_PRESERVING_FUNCTIONS.contains(&listed_name.as_str())
-        || (name == "to_char" && formats_year(call))
+    match name {
+        "to_char" => formats_year(call),
+        // A pattern that the mask does not match gives NULL.
+        "substring" => call.args.get(1).and_then(parse::string_constant).is_none(),
+        _ => MASK_PRESERVING_FUNCTIONS.contains(&listed_name.as_str()),
+    }
 }
 
 /// Returns true if the format of `to_char` has the whole year, by which a masked date is recognized.

@@ -10,13 +10,17 @@ pub(crate) use hashes::looks_like_hash;
 use helpers::{columns_budget_cost, find_cte, is_column, push_from_item, rename_columns};
 use mask_lookup::MaskLookup;
 pub(crate) use masked::find_computations_on_masks;
-pub use masked::{MaskComputation, unmasked_view_columns};
+pub use masked::{MaskComputation, MaskUses, unmasked_view_columns};
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::lineage::{Derivation, IndirectUse, Lineage, SourceColumn, ValueLineage};
+use temporary_copies::CopyTracker;
+use writ_model::lineage::{
+    Derivation, IndirectUse, Lineage, SourceColumn, TracedColumn, ValueLineage,
+};
 use writ_model::mask::MaskMisuse;
 use writ_model::{Catalog, ColumnMasks, Relation};
 
 use crate::names::search_path::{NameContext, ResolvedRelation};
+use crate::names::temporary_copies::TemporaryCopies;
 use crate::syntax_tree::parse;
 
 /// The maximum depth of nested subqueries that is followed.
@@ -26,13 +30,6 @@ const QUERY_DEPTH_MAX: usize = 64;
 const WORK_MAX: usize = 200_000;
 /// The maximum number of output columns of a query, as in PostgreSQL.
 const COLUMNS_MAX: usize = 1_664;
-
-/// A column of a FROM item, with its lineage.
-#[derive(Clone)]
-pub(crate) struct TracedColumn {
-    pub(crate) name: String,
-    pub(crate) value: ValueLineage,
-}
 
 /// The columns of a FROM item.
 enum FromItemColumns<'a> {
@@ -86,6 +83,8 @@ pub(crate) struct LineagePass<'a> {
     choosing_keys: BTreeSet<SourceColumn>,
     /// The masks that have sorted a subquery without choosing its rows.
     subquery_keys: BTreeSet<SourceColumn>,
+    /// The temporary tables that hold masks. There are none without `masks`, and inside a view.
+    copies: CopyTracker<'a>,
     /// True while the pass is in one of `matched_filters`.
     is_in_matched_filter: bool,
     /// True while the pass is in a view's definition, of which a statement may use only some columns.
@@ -132,6 +131,11 @@ impl<'a> LineagePass<'a> {
             hash_parameters: Vec::new(),
             choosing_keys: BTreeSet::new(),
             subquery_keys: BTreeSet::new(),
+            copies: CopyTracker {
+                lookup: MaskLookup { catalog, masks: None, finds_only_hashes: false },
+                names,
+                tables: TemporaryCopies::default(),
+            },
             is_in_matched_filter: false,
             is_in_view: false,
             lineage: Lineage::default(),
@@ -196,10 +200,7 @@ impl<'a> LineagePass<'a> {
     fn trace_statement(&mut self, node: &'a Node) {
         match &node.node {
             Some(NodeEnum::SelectStmt(select)) => {
-                let columns = self.trace_select(select, None);
-                self.lineage.partial |= columns.is_none();
-                let columns = columns.unwrap_or_default();
-                self.lineage.outputs = columns.into_iter().map(|column| column.value).collect();
+                self.trace_query_statement(select, select.into_clause.as_deref())
             }
             Some(NodeEnum::InsertStmt(_) | NodeEnum::UpdateStmt(_) | NodeEnum::DeleteStmt(_)) => {
                 self.trace_write(node, None);
@@ -221,11 +222,38 @@ impl<'a> LineagePass<'a> {
                 self.trace_nested_statement(cursor.query.as_deref())
             }
             Some(NodeEnum::CreateTableAsStmt(create)) => {
-                self.trace_nested_statement(create.query.as_deref())
+                if let Some(Node { node: Some(NodeEnum::SelectStmt(select)) }) =
+                    create.query.as_deref()
+                {
+                    self.trace_query_statement(select, create.into.as_deref());
+                }
             }
             Some(NodeEnum::CopyStmt(copy)) => self.trace_nested_statement(copy.query.as_deref()),
+
+            Some(NodeEnum::TruncateStmt(truncate)) => {
+                self.copies.note_emptied_tables(&truncate.relations)
+            }
+            Some(NodeEnum::CreateStmt(create)) if !create.if_not_exists => {
+                self.copies.note_new_table(create.relation.as_ref(), Vec::new())
+            }
             _ => {}
         }
+    }
+
+    /// Traces a query whose rows go to the client, or into the new table `target`.
+    fn trace_query_statement(
+        &mut self,
+        select: &'a pb::SelectStmt,
+        target: Option<&pb::IntoClause>,
+    ) {
+        let columns = self.trace_select(select, None);
+        self.lineage.partial |= columns.is_none();
+        let columns = columns.unwrap_or_default();
+
+        if let Some(target) = target {
+            self.copies.note_filled_table(target, &columns);
+        }
+        self.lineage.outputs = columns.into_iter().map(|column| column.value).collect();
     }
 
     fn trace_nested_statement(&mut self, query: Option<&'a Node>) {
@@ -295,6 +323,10 @@ impl<'a> LineagePass<'a> {
         for item in &select.from_clause {
             self.trace_from_item(item, &mut scope);
         }
+        if ordering::takes_first_rows_of_source(select) {
+            self.choosing_keys.append(&mut self.subquery_keys);
+        }
+
         let columns = if select.values_lists.is_empty() {
             self.trace_select_list(&select.target_list, &scope)
         } else {
@@ -609,9 +641,10 @@ impl<'a> LineagePass<'a> {
         let name = alias.map_or(&relation.relname, |a| &a.aliasname);
         let cte =
             if relation.schemaname.is_empty() { find_cte(scope, &relation.relname) } else { None };
-        let columns = match cte {
-            Some(Some(columns)) if self.charge_budget(columns_budget_cost(columns)) => {
-                FromItemColumns::Derived(columns.clone())
+        let derived = cte.or_else(|| self.copies.tables.columns_of(relation).map(Some));
+        let columns = match derived.map(Option::<&Vec<_>>::cloned) {
+            Some(Some(columns)) if self.charge_budget(columns_budget_cost(&columns)) => {
+                FromItemColumns::Derived(columns)
             }
             Some(Some(_)) => FromItemColumns::Any,
             Some(None) => FromItemColumns::Any,
@@ -674,4 +707,5 @@ mod masked;
 mod ordering;
 mod periods;
 mod set_operations;
+mod temporary_copies;
 mod writes;

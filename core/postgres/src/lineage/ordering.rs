@@ -1,12 +1,13 @@
-//! Finds the sort keys whose masks choose rows unseen (E10): the top three by a constant are just any three rows.
+//! Finds the sort keys whose masks order or choose rows unseen (E10): the top three by a constant are just any three rows.
 //!
 //! Sorting by a mask is allowed where the result shows that mask, because applications sort and page by visible columns.
 
-use pg_query::protobuf as pb;
+use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::MaskKind;
 use writ_model::lineage::IndirectUse;
 use writ_model::mask::ColumnMask;
 
+use super::helpers::is_column;
 use super::periods::period_of;
 use super::{LineageAccumulator, LineagePass, LineageScope};
 use crate::mask_sql::mask_expressions::is_constant;
@@ -18,7 +19,7 @@ const ORDER_SENSITIVE_FUNCTIONS: &[&str] = &[
     "string_agg",
 ];
 
-/// Notes the masks by which `select` sorts, and whether its order decides which rows it returns. The uses of its sort
+/// Notes the masks by which `select` sorts, and whether the client depends on that order. The uses of its sort
 /// keys have the kind `usage`, and start at index `first_use`.
 pub(super) fn note_choosing_keys(
     pass: &mut LineagePass<'_>,
@@ -36,24 +37,42 @@ pub(super) fn note_choosing_keys(
 
     // A plain DISTINCT has one empty item.
     let has_distinct_on = select.distinct_clause.iter().any(|item| item.node.is_some());
-    if select.limit_count.is_some() || select.limit_offset.is_some() || has_distinct_on {
+    let is_outermost = pass.depth == 1;
+    if is_outermost || has_limit(select) || has_distinct_on {
         pass.choosing_keys.extend(keys);
     } else {
         pass.subquery_keys.extend(keys);
     }
 }
 
+/// Returns true if `select` only takes the first rows of a view or subquery, whose order then chooses them.
+pub(super) fn takes_first_rows_of_source(select: &pb::SelectStmt) -> bool {
+    let has_one_source = match select.from_clause.as_slice() {
+        [source] => !matches!(source.node, Some(NodeEnum::JoinExpr(_))),
+        _ => false,
+    };
+    let has_only_columns = select.target_list.iter().all(|target| match &target.node {
+        Some(NodeEnum::ResTarget(target)) => is_column(target.val.as_deref()),
+        _ => false,
+    });
+    let keeps_order = select.sort_clause.is_empty() && select.group_clause.is_empty();
+
+    has_limit(select) && has_one_source && has_only_columns && keeps_order
+}
+
+fn has_limit(select: &pb::SelectStmt) -> bool {
+    select.limit_count.is_some() || select.limit_offset.is_some()
+}
+
 fn loses_order(mask: &ColumnMask) -> bool {
     is_constant(mask) || period_of(mask).is_some()
 }
 
-/// Notes that the order of the subqueries matters, if `call` numbers or collects their rows in that order.
-pub(super) fn note_inherited_order(pass: &mut LineagePass<'_>, name: &str, call: &pb::FuncCall) {
+/// Returns true if `call` numbers or collects the rows of the subqueries in their order.
+pub(super) fn follows_input_order(name: &str, call: &pb::FuncCall) -> bool {
     let has_window_order =
         call.over.as_ref().is_some_and(|it| !it.order_clause.is_empty() || !it.name.is_empty());
-    if ORDER_SENSITIVE_FUNCTIONS.contains(&name) && call.agg_order.is_empty() && !has_window_order {
-        pass.choosing_keys.append(&mut pass.subquery_keys);
-    }
+    ORDER_SENSITIVE_FUNCTIONS.contains(&name) && call.agg_order.is_empty() && !has_window_order
 }
 
 /// Marks the `inputs` of an aggregate as computed if it sorts them by a constant mask or a hash that is not among them.

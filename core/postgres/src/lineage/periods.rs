@@ -52,7 +52,7 @@ pub(super) fn is_exact<'a>(
 ) -> bool {
     let Some((operand, date_use)) = parse_date_use(expression) else { return false };
     let in_utc = strip_utc(operand);
-    let column = in_utc.unwrap_or(operand);
+    let column = strip_extreme(in_utc.unwrap_or(operand));
     if !is_column(Some(column)) {
         return false;
     }
@@ -143,26 +143,44 @@ fn parse_date_use(expression: &NodeEnum) -> Option<(&Node, DateUse<'_>)> {
             }
         }
         NodeEnum::AExpr(comparison) => {
-            Some((comparison.lexpr.as_deref()?, DateUse::Bounds(parse_bounds(comparison)?)))
+            let (date, bounds) = parse_bounds(comparison)?;
+            Some((date, DateUse::Bounds(bounds)))
         }
         _ => None,
     }
 }
 
-fn parse_bounds(comparison: &pb::AExpr) -> Option<Vec<Bound<'_>>> {
+/// Returns the date that is compared with constants, and those constants.
+fn parse_bounds(comparison: &pb::AExpr) -> Option<(&Node, Vec<Bound<'_>>)> {
+    let left = comparison.lexpr.as_deref()?;
     let right = comparison.rexpr.as_deref()?;
     let operator = comparison.name.last().and_then(parse::as_string)?;
 
-    match (comparison.kind(), operator, &right.node) {
-        (pb::AExprKind::AexprOp, "<" | ">=", _) => {
-            Some(vec![Bound::First(string_constant(right)?)])
-        }
-        (pb::AExprKind::AexprOp, "<=" | ">", _) => Some(vec![Bound::Last(string_constant(right)?)]),
-        (_, "BETWEEN" | "NOT BETWEEN", Some(NodeEnum::List(list))) => {
-            let [first, last] = list.items.as_slice() else { return None };
-            Some(vec![Bound::First(string_constant(first)?), Bound::Last(string_constant(last)?)])
-        }
+    if let ("BETWEEN" | "NOT BETWEEN", Some(NodeEnum::List(list))) = (operator, &right.node) {
+        let [first, last] = list.items.as_slice() else { return None };
+        let first = Bound::First(string_constant(first)?);
+        return Some((left, vec![first, Bound::Last(string_constant(last)?)]));
+    }
+    if comparison.kind() != pb::AExprKind::AexprOp {
+        return None;
+    }
+
+    match (string_constant(left), operator, string_constant(right)) {
+        (None, "<" | ">=", Some(bound)) => Some((left, vec![Bound::First(bound)])),
+        (None, "<=" | ">", Some(bound)) => Some((left, vec![Bound::Last(bound)])),
+        (Some(bound), ">" | "<=", None) => Some((right, vec![Bound::First(bound)])),
+        (Some(bound), ">=" | "<", None) => Some((right, vec![Bound::Last(bound)])),
         _ => None,
+    }
+}
+
+/// Returns the argument of a plain `min` or `max`, which commutes with the truncation, or else `node`.
+fn strip_extreme(node: &Node) -> &Node {
+    let Some(NodeEnum::FuncCall(call)) = &node.node else { return node };
+    let is_plain = call.agg_filter.is_none() && call.over.is_none();
+    match (call.funcname.last().and_then(parse::as_string), call.args.as_slice()) {
+        (Some("min" | "max"), [argument]) if is_plain => argument,
+        _ => node,
     }
 }
 

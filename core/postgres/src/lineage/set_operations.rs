@@ -34,7 +34,9 @@ impl<'a> LineagePass<'a> {
             let mut sum = LineageAccumulator::new();
             self.add_sources(&mut sum, &left.value);
             self.add_sources(&mut sum, &right.value);
-            if !is_union_all {
+            if !is_union_all
+                || hashes::have_different_forms(self.mask_lookup(), &left.value, &right.value)
+            {
                 hashes::mark_if_never_equal(self, &left.value, &right.value, &mut sum);
             }
             columns.push(TracedColumn { name: left.name, value: sum.into_lineage(is_identity) });

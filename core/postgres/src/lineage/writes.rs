@@ -51,7 +51,9 @@ impl<'a> LineagePass<'a> {
                 for item in &update.from_clause {
                     self.trace_from_item(item, &mut scope);
                 }
-                self.trace_set_list(target, &update.target_list, &scope);
+                let unresolved = self.trace_set_list(target, &update.target_list, &scope);
+                self.copies.note_stored_values(target_name, unresolved);
+
                 let filter = update.where_clause.as_deref();
                 self.trace_indirect_use(IndirectUse::Filter, filter, &scope);
                 &update.returning_clause
@@ -114,6 +116,8 @@ impl<'a> LineagePass<'a> {
             scope.ctes = source_scope.ctes;
         }
 
+        self.copies.note_insert(insert, &source_columns);
+
         // The source's columns fill the target's columns by position.
         if let Some(target) = target {
             let numbers = Self::inserted_column_numbers(insert, target);
@@ -152,25 +156,31 @@ impl<'a> LineagePass<'a> {
         numbers
     }
 
+    /// Records the assignments of a SET list. Returns those whose column the catalog does not have.
     fn trace_set_list(
         &mut self,
         target: Option<&Relation>,
         list: &'a [Node],
         scope: &LineageScope<'a, '_>,
-    ) {
+    ) -> Vec<TracedColumn> {
+        let mut unresolved = Vec::new();
         for item in list {
             let Some(NodeEnum::ResTarget(column)) = &item.node else { continue };
             let mut sum = LineageAccumulator::new();
             self.trace_optional_expr(column.val.as_deref(), scope, &mut sum);
+            let identity = is_column(column.val.as_deref()) && column.indirection.is_empty();
+            let value = sum.into_lineage(identity);
+
             let Some((relation, number)) =
                 target.and_then(|t| Some((t.oid, column_number(t, &column.name)?)))
             else {
                 self.lineage.partial = true;
+                unresolved.push(TracedColumn { name: column.name.clone(), value });
                 continue;
             };
-            let identity = is_column(column.val.as_deref()) && column.indirection.is_empty();
             let place = SourceColumn { relation, column: number };
-            self.lineage.assignments.push((place, sum.into_lineage(identity)));
+            self.lineage.assignments.push((place, value));
         }
+        unresolved
     }
 }

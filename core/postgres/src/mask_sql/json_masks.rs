@@ -142,6 +142,13 @@ pub(crate) fn steps_below<'k>(keys: &'k BTreeSet<String>, path: &str) -> BTreeSe
     keys.iter().filter_map(|key| DocumentKeys::step_below(path, key)).collect()
 }
 
+/// Returns true if the only harmless values below `path` are the elements of an array.
+pub(crate) fn is_array_of_scalars(keys: &BTreeSet<String>, path: &str) -> bool {
+    let elements = DocumentKeys::child_path(path, DocumentKeys::ELEMENT);
+    keys.iter().all(|key| *key == elements || DocumentKeys::step_below(path, key).is_none())
+        && keys.contains(&elements)
+}
+
 /// Returns the SQL of an array of strings.
 pub(crate) fn text_array_sql<'t>(texts: impl IntoIterator<Item = &'t str>) -> String {
     let literals: Vec<String> = texts.into_iter().map(quote_literal).collect();

@@ -2,4 +2,5 @@
 
 pub(crate) mod scope;
 pub(crate) mod search_path;
+pub(crate) mod temporary_copies;
 pub(crate) mod types;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use pg_query::protobuf::RangeVar;
 use writ_model::{Catalog, Relation};
 
+use super::temporary_copies::TemporaryCopies;
 use crate::hints::StatementHints;
 
 /// The session state that names are resolved with.
@@ -22,7 +23,9 @@ pub struct NameContext {
     pub temp_relations: Vec<String>,
     /// The temporary relations that run code: views, and tables with triggers, rules or code
     /// attached to columns.
-    pub temp_with_code: Vec<String>,
+    pub temp_with_code: Box<[String]>,
+    /// The temporary tables in which the session has stored masks.
+    pub temporary_copies: TemporaryCopies,
     /// The setting of that name. With `off`, a backslash is an escape character in plain strings.
     pub standard_conforming_strings: bool,
     /// The search path that the role's sessions start with if the client requests none.
@@ -50,7 +53,8 @@ impl Default for NameContext {
             role: String::new(),
             main_role: None,
             temp_relations: Vec::new(),
-            temp_with_code: Vec::new(),
+            temp_with_code: Box::default(),
+            temporary_copies: TemporaryCopies::default(),
             standard_conforming_strings: true,
             default_path: Arc::new(DefaultSearchPath {
                 schemas: vec!["public".to_owned()],
@@ -76,9 +80,9 @@ pub(crate) enum ResolvedRelation<'a> {
 }
 
 /// The alias that every session has for its temporary schema.
-const TEMP_SCHEMA_ALIAS: &str = "pg_temp";
+pub(crate) const TEMP_SCHEMA_ALIAS: &str = "pg_temp";
 
-fn is_temporary(schema: &str) -> bool {
+pub(crate) fn is_temporary(schema: &str) -> bool {
     schema == "pg_temp" || schema.starts_with("pg_temp_")
 }
 

@@ -300,7 +300,7 @@ fn masking_follows_the_search_path_and_temporary_tables() {
     assert_eq!(outcome(text, &names(&["public"], &["customers"])), "unchanged");
     // A temporary view shows what is below it.
     let view = NameContext {
-        temp_with_code: vec!["customers".into()],
+        temp_with_code: ["customers".into()].into(),
         ..names(&["public"], &["customers"])
     };
     assert!(outcome(text, &view).starts_with("opaque session"));

@@ -397,6 +397,7 @@ impl Gate for PolicyGate {
     ) -> Arc<PostgresDecision> {
         // The gate switches to `names` only for this decision.
         let saved_names = Arc::clone(&self.evaluator.names);
+        let saved_copies = self.evaluator.sql_names.temporary_copies.clone();
         let saved_version = self.version();
         self.set_names(SessionNames::clone(names));
 
@@ -415,6 +416,7 @@ impl Gate for PolicyGate {
 
         // Changing the names advances the gate's version, which would invalidate the session's
         // other decisions. The version is therefore restored along with the names.
+        self.evaluator.sql_names.temporary_copies = saved_copies;
         self.set_names(SessionNames::clone(&saved_names));
         self.evaluator.inputs.restore_version(saved_version);
         decision
@@ -440,12 +442,16 @@ impl Gate for PolicyGate {
         self.evaluator.keep_writer_role_name(&mut names);
         let main_role =
             self.evaluator.role.as_ref().map(|_| self.state().database.username.as_str().into());
+        let mut temporary_copies = std::mem::take(&mut self.evaluator.sql_names.temporary_copies);
+        temporary_copies.retain_existing(&names.temp_relations);
+
         self.evaluator.sql_names = NameContext {
+            temporary_copies,
             main_role,
             search_path: names.search_path.clone(),
             role: names.role.clone(),
             temp_relations: names.temp_relations.clone(),
-            temp_with_code: names.temp_with_code.clone(),
+            temp_with_code: names.temp_with_code.as_slice().into(),
             standard_conforming_strings: names.standard_conforming_strings,
             missing: names.missing_schemas.clone(),
             default_path: Arc::clone(&self.default_path),
@@ -531,6 +537,11 @@ impl Gate for PolicyGate {
 
     #[inline]
     fn note_forwarded(&mut self, decision: &PostgresDecision, now: Timestamp) {
+        if let Some(copies) = &decision.masking.temporary_copies {
+            self.evaluator.sql_names.temporary_copies.clone_from(copies);
+            self.switch_decision_cache_scope(now);
+        }
+
         let facts = &*decision.facts;
         if let Some(delegated) = &self.evaluator.inputs.authorization().client().delegated {
             let earlier = self.evaluator.earlier_statements.get_or_insert_default();

@@ -38,8 +38,10 @@ impl PolicyGate {
             }
         };
 
-        if evaluator.inputs.staleness().affects_decisions() {
-            // E5: decisions made while stale must not share a cache with fresh ones.
+        // E5: decisions made while stale must not share a cache with fresh ones. Neither may those that depend on the
+        // contents of temporary tables.
+        let has_copies = !evaluator.sql_names.temporary_copies.is_empty();
+        if evaluator.inputs.staleness().affects_decisions() || has_copies {
             evaluator.scope = DecisionScope::unshared(evaluator.scope.masks.clone());
         }
     }

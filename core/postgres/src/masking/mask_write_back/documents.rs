@@ -3,7 +3,7 @@
 //! A client reads a document, changes one key, and saves the result. That result does not equal the mask, but it lacks
 //! every value that the client could not see.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pg_query::{Node, NodeEnum};
 use writ_model::mask::{ColumnMask, DocumentKeys};
@@ -14,7 +14,7 @@ use super::{
     assigned_value_at, raise_if_sql,
 };
 use crate::analyzer::MaskRewriter;
-use crate::mask_sql::json_masks::{contains_mask_sql, steps_below, text_array_sql};
+use crate::mask_sql::json_masks::{contains_mask_sql, is_array_of_scalars, steps_below};
 use crate::mask_sql::mask::{mask_sql, quote_ident};
 use crate::mask_sql::mask_expressions::{is_constant, op};
 use crate::masking::client_values::placeholder_number;
@@ -38,9 +38,10 @@ pub(super) fn guard_sql(assignment: &MaskedAssignment<'_>, value: &str, alias: &
 
     let is_copy = match &assignment.mask.kind {
         // A client that knows only some keys drops the others, and with them the sign that the document is masked.
-        MaskKind::HarmlessKeys { keys } => {
-            let shows_a_key = op(&shown, "?|", &text_array_sql(steps_below(keys, "")));
-            format!("({contains_mask} OR ({shows_a_key} AND {}))", has_entries_sql(&given))
+        // Only null cannot be such a copy.
+        MaskKind::HarmlessKeys { .. } => {
+            let is_value = op(&given, "<>", "'null'::pg_catalog.jsonb");
+            format!("({contains_mask} OR ({} AND {is_value}))", contains_mask_sql(&shown))
         }
         _ => contains_mask.clone(),
     };
@@ -52,10 +53,17 @@ pub(super) fn guard_sql(assignment: &MaskedAssignment<'_>, value: &str, alias: &
     )
 }
 
-/// Returns a condition that is true if `document` is an object with a key. Storing the empty object is deliberate.
+/// Returns a condition that is true if `document` is an object or an array with an entry. Assigning an empty one to a key
+/// is deliberate.
 fn has_entries_sql(document: &str) -> String {
-    let is_object = op(&format!("pg_catalog.jsonb_typeof({document})"), "=", "'object'");
-    format!("({is_object} AND {})", op(document, "<>", "'{}'::pg_catalog.jsonb"))
+    let kind = format!("pg_catalog.jsonb_typeof({document})");
+    format!(
+        "CASE WHEN {} THEN {} WHEN {} THEN {} ELSE false END",
+        op(&kind, "=", "'object'"),
+        op(document, "<>", "'{}'::pg_catalog.jsonb"),
+        op(&kind, "=", "'array'"),
+        op(document, "<>", "'[]'::pg_catalog.jsonb"),
+    )
 }
 
 impl MaskRewriter<'_> {
@@ -96,7 +104,7 @@ impl MaskRewriter<'_> {
             let target = targets.get(index).and_then(|target| target.node.as_ref());
             let Some(NodeEnum::ResTarget(target)) = target else { continue };
             let Some(mask) = masked.get(&target.name) else { continue };
-            let Some((_, parents)) = target.indirection.split_last() else { continue };
+            let Some((last, parents)) = target.indirection.split_last() else { continue };
             if relation.column(&target.name).is_none_or(|column| column.type_name != "jsonb") {
                 continue;
             }
@@ -111,7 +119,7 @@ impl MaskRewriter<'_> {
 
             let given = format!("{NEW_VALUES_ALIAS}.c1");
             let mut is_copy = contains_mask_sql(&given);
-            if leads_to_shown_object(mask, &target.indirection) {
+            if may_be_partly_shown(mask, parents, last) {
                 is_copy = format!("({is_copy} OR {})", has_entries_sql(&given));
             }
 
@@ -142,13 +150,33 @@ fn changes_column(value: &Node, column: &str, target: &RangeEntry) -> bool {
 /// Returns true if the `subscripts` are constants that name an object with harmless keys.
 fn leads_to_shown_object(mask: &ColumnMask, subscripts: &[Node]) -> bool {
     let MaskKind::HarmlessKeys { keys } = &mask.kind else { return false };
+    constant_path(subscripts).is_some_and(|path| !steps_below(keys, &path).is_empty())
+}
 
+/// Returns true if the mask may show a part, but not all, of the value at the subscripts `parents` and `last`.
+fn may_be_partly_shown(mask: &ColumnMask, parents: &[Node], last: &Node) -> bool {
+    let MaskKind::HarmlessKeys { keys } = &mask.kind else { return false };
+    let Some(parent) = constant_path(parents) else { return false };
+
+    // An index or a parameter can name any value below its parent.
+    let steps = match constant_key(last) {
+        Some(key) => BTreeSet::from([key]),
+        None => steps_below(keys, &parent),
+    };
+    let mut paths = steps.into_iter().map(|step| DocumentKeys::child_path(&parent, step));
+    paths.any(|path| !steps_below(keys, &path).is_empty() && !is_array_of_scalars(keys, &path))
+}
+
+fn constant_path(subscripts: &[Node]) -> Option<String> {
     let mut path = String::new();
     for subscript in subscripts {
-        let Some(NodeEnum::AIndices(subscript)) = &subscript.node else { return false };
-        let key = subscript.uidx.as_deref().and_then(parse::string_constant);
-        let Some(key) = key.filter(|key| DocumentKeys::is_plain_key(key)) else { return false };
-        path = DocumentKeys::child_path(&path, key);
+        path = DocumentKeys::child_path(&path, constant_key(subscript)?);
     }
-    !steps_below(keys, &path).is_empty()
+    Some(path)
+}
+
+fn constant_key(subscript: &Node) -> Option<&str> {
+    let Some(NodeEnum::AIndices(subscript)) = &subscript.node else { return None };
+    let key = parse::string_constant(subscript.uidx.as_deref()?)?;
+    DocumentKeys::is_plain_key(key).then_some(key)
 }

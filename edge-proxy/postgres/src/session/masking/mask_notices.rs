@@ -232,7 +232,7 @@ pub(in crate::session) fn masked_row_rejected_error(body: &[u8]) -> Option<Diagn
         return Some(DiagnosticMessage::error(
             sqlstate::REFUSED,
             "the statement would overwrite a real document with a copy that lacks its masked keys",
-            "leave the column out, or change one key of a jsonb column, as in SET settings['beta'] = 'true'; to replace a document on purpose, store '{}' first",
+            "leave the column out, or change one key of a jsonb column, as in SET settings['beta'] = 'true'; to replace a document on purpose, store 'null' first",
         ));
     }
     has(MASK_INSERT_ERROR).then(|| {

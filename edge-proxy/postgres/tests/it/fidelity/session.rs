@@ -248,7 +248,7 @@ impl Session {
             search_path: row.search_path,
             role: row.role,
             temp_relations: row.temp_relations,
-            temp_with_code: row.temp_with_code,
+            temp_with_code: row.temp_with_code.into(),
             standard_conforming_strings: row.standard_conforming_strings,
             missing: row.missing_schemas,
             ..self.names.clone()
