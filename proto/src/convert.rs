@@ -355,6 +355,7 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             untrusted: _,
             other_tags,
             harmless_keys,
+            filled_from,
         } = wire;
 
         // An empty tag means that the column was examined and is not sensitive.
@@ -378,6 +379,16 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
         let valid_keys = harmless_keys.into_iter().filter(|key| DocumentKeys::is_valid_path(key));
         let harmless = valid_keys.take(DocumentKeys::HARMLESS_MAX).collect();
 
+        let filled_from = filled_from
+            .into_iter()
+            .take(writ_model::config::FILLED_FROM_MAX)
+            .map(|v1::ColumnName { schema, relation, column }| ColumnRef {
+                schema,
+                relation,
+                column,
+            })
+            .collect();
+
         // A confidence above 100 percent is clamped instead of refused.
         let confidence_percent = u8::try_from(confidence_percent).unwrap_or(100).min(100);
 
@@ -386,6 +397,7 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             tag,
             other_tags,
             keys: DocumentKeys { harmless, ..DocumentKeys::default() },
+            filled_from,
             confidence_percent,
             reason,
             source,
@@ -400,10 +412,21 @@ impl From<&ColumnClassification> for v1::ColumnClassification {
             tag,
             other_tags,
             keys,
+            filled_from,
             confidence_percent,
             reason,
             source,
         } = model;
+        let filled_from = filled_from
+            .iter()
+            .cloned()
+            .map(|ColumnRef { schema, relation, column }| v1::ColumnName {
+                schema,
+                relation,
+                column,
+            })
+            .collect();
+
         Self {
             schema: column.schema.clone(),
             relation: column.relation.clone(),
@@ -411,6 +434,7 @@ impl From<&ColumnClassification> for v1::ColumnClassification {
             tag: tag.as_ref().map(ToString::to_string).unwrap_or_default(),
             other_tags: other_tags.iter().map(ToString::to_string).collect(),
             harmless_keys: keys.harmless.iter().cloned().collect(),
+            filled_from,
             confidence_percent: u32::from(*confidence_percent),
             reason: reason.clone(),
             untrusted: false,

@@ -11,17 +11,18 @@ from testkit.dev import until
 pytestmark = pytest.mark.timeout(240)
 
 SALARY = "50001"
+SCHEMA = """
+    CREATE TABLE staff (id int PRIMARY KEY, salary int, floor int);
+    CREATE TABLE history (id int, n int, m int);
+    CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO history VALUES (NEW.id, NEW.salary, NEW.floor); RETURN NEW; END';
+    CREATE TRIGGER keep AFTER INSERT ON staff FOR EACH ROW EXECUTE FUNCTION keep();
+    INSERT INTO staff SELECT n, 50000 + n, 3 FROM generate_series(1, 200) n"""
 
 
 @pytest.fixture(scope="module")
 def dev(new_dev):
     dev = new_dev().start()
-    dev.direct("""
-        CREATE TABLE staff (id int PRIMARY KEY, salary int, floor int);
-        CREATE TABLE history (id int, n int, m int);
-        CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO history VALUES (NEW.id, NEW.salary, NEW.floor); RETURN NEW; END';
-        CREATE TRIGGER keep AFTER INSERT ON staff FOR EACH ROW EXECUTE FUNCTION keep();
-        INSERT INTO staff SELECT n, 50000 + n, 3 FROM generate_series(1, 200) n""")
+    dev.direct(SCHEMA)
     until("the copy's mask", lambda: outcome(dev, "SELECT n, m FROM history WHERE id = 1") == "|3", interval=0.2)
     return dev
 
@@ -60,3 +61,21 @@ def test_tags_outlast_a_dropped_trigger_a_rename_and_a_restart(dev):
 
     dev.writ("databases", "classify", "shop", "public.history.n", "--harmless", token="ADMIN")
     until("the override", lambda: outcome(dev, reads[0]) == SALARY)
+
+
+def test_tags_outlast_changes_that_no_edge_has_seen(new_dev):
+    dev = new_dev().start("--separate")
+    dev.direct(SCHEMA + "; CREATE TABLE bonuses AS SELECT id, salary, floor FROM staff")
+    until("the report", lambda: classification(dev, "public.bonuses.salary") not in (None, "harmless"), interval=0.3)
+
+    dev.kill("EDGE")
+    dev.direct("""
+        DROP TRIGGER keep ON staff; ALTER TABLE staff RENAME salary TO n; ALTER TABLE staff ADD fresh int DEFAULT 7;
+        ALTER TABLE bonuses RENAME TO extras; ALTER TABLE extras RENAME salary TO n; CREATE TABLE unrelated AS TABLE history""")
+    dev.bring_back("edge")
+
+    # `unrelated` is the control: the classifier does not recognize these values.
+    until("the next report", lambda: classification(dev, "public.unrelated.n") == "harmless", interval=0.3)
+    reads = [f"SELECT n FROM {table} WHERE id = 1" for table in ("history", "staff", "extras", "unrelated")]
+    assert [outcome(dev, sql) for sql in reads] == ["", "", "", SALARY]
+    assert outcome(dev, "SELECT m, s.floor, fresh, e.floor FROM history JOIN staff s USING (id) JOIN extras e USING (id) WHERE id = 1") == "3|3|7|3"

@@ -240,6 +240,7 @@ async fn populate_edge(
         column: format!("column_{}", number % 100),
         tag: if number.is_multiple_of(10) { "pii.email".into() } else { String::new() },
         other_tags: Vec::new(),
+        filled_from: Vec::new(),
         harmless_keys: Vec::new(),
         confidence_percent: 95,
         reason: "its name, and 50 of 50 values".into(),

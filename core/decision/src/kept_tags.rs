@@ -115,6 +115,7 @@ impl KeptTags {
                 column: old_name,
                 tag: Some(main_tag),
                 other_tags: tags,
+                filled_from: [].into(),
                 keys: DocumentKeys::default(),
                 confidence_percent: CONCLUSIVE_PERCENT_MIN,
                 reason,
@@ -229,13 +230,23 @@ pub fn guess_renamed_columns(before: &Catalog, now: &Catalog) -> Vec<Successor> 
             }
             continue;
         }
-        for old_table in dropped.iter().filter(|it| has_same_column_names(it, table)) {
-            for (old, new) in old_table.columns.iter().zip(&table.columns) {
-                add(old_table, old, new, Succession::Renamed);
+        for old_table in dropped.iter().filter(|it| shares_most_columns(it, table)) {
+            for old in &old_table.columns {
+                if let Some(new) = table.column(&old.name) {
+                    add(old_table, old, new, Succession::Renamed);
+                }
+            }
+            for (old, new, succession) in renamed_within_table(old_table, table) {
+                add(old_table, old, new, succession);
             }
         }
     }
     successors
+}
+
+fn shares_most_columns(one: &Relation, other: &Relation) -> bool {
+    let shared = one.columns.iter().filter(|it| other.column(&it.name).is_some()).count();
+    2 * shared > one.columns.len().max(other.columns.len())
 }
 
 fn has_same_column_names(one: &Relation, other: &Relation) -> bool {

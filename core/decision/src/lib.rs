@@ -18,6 +18,7 @@ pub mod rare_sql;
 mod recent_renames;
 pub mod renames;
 pub mod replay;
+pub mod reported_schema;
 pub mod sensitivity;
 pub mod simulation;
 mod untrusted;

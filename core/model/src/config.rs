@@ -146,6 +146,9 @@ pub struct ColumnClassification {
     /// The keys of the column's JSON documents, if it has a tag because of some of them.
     #[serde(default, skip_serializing_if = "DocumentKeys::has_no_harmless_key")]
     pub keys: DocumentKeys,
+    /// Columns from which the schema fills this one, as with a trigger. There are at most [`FILLED_FROM_MAX`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub filled_from: BTreeSet<ColumnRef>,
     /// The confidence, from 0 to 100.
     pub confidence_percent: u8,
     /// A human-readable explanation.
@@ -153,6 +156,9 @@ pub struct ColumnClassification {
     /// The origin of the classification.
     pub source: ClassificationSource,
 }
+
+/// The most sources that a classification names. A column of an audit table can have thousands.
+pub const FILLED_FROM_MAX: usize = 32;
 
 /// The confidence, in percent, below which a harmless column is screened, because later values may
 /// differ from the sample.
@@ -174,6 +180,7 @@ impl ColumnClassification {
             && self.tag == other.tag
             && self.other_tags == other.other_tags
             && self.keys.harmless == other.keys.harmless
+            && self.filled_from == other.filled_from
             && self.source == other.source
             && self.is_conclusive() == other.is_conclusive()
     }

@@ -71,6 +71,7 @@ fn classify_columns(table: &TableSample) -> Vec<ColumnClassification> {
             column: finding.column,
             tag: finding.tag,
             other_tags: finding.other_tags,
+            filled_from: [].into(),
             keys: finding.keys,
             confidence_percent: finding.confidence_percent,
             reason: finding.reason,

@@ -102,6 +102,7 @@ mod tests {
             },
             tag: None,
             other_tags: [].into(),
+            filled_from: [].into(),
             keys: Default::default(),
             confidence_percent: 100,
             reason: String::new(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use writ_decision::SensitiveColumns;
 use writ_decision::kept_tags::{KeptTags, columns_with_lost_sources, guess_renamed_columns};
+use writ_decision::reported_schema::{self, reported_catalog, reported_derivations};
 use writ_decision::sensitivity::{KnownColumns, add_sensitive_user_columns};
 use writ_model::Catalog;
 use writ_model::config::ColumnClassification;
@@ -55,14 +56,16 @@ impl TagKeeper {
         match previous {
             Some(view) if Arc::ptr_eq(&view.catalog, catalog) => {}
             Some(view) => self.follow_change(view, catalog, sampler.revision()),
-            None => {
-                self.kept = KeptTags::from_reports(&(self.configured)(), catalog);
-                self.derived = (self.sources.derived_columns)(catalog);
-            }
+            None => self.follow_changes_since_report(catalog),
         }
 
         self.kept.forget_refuted(catalog, |column| sampler.evidence(catalog, column));
         self.kept.add_to_findings(findings);
+    }
+
+    /// Names the sources of derived columns in the `findings` for the latest catalog, so that the next edge knows them.
+    pub(super) fn add_sources(&self, catalog: &Catalog, findings: &mut [ColumnClassification]) {
+        reported_schema::add_sources(findings, &self.derived, catalog);
     }
 
     fn follow_change(&mut self, before: &DatabaseView, now: &Catalog, latest_sample: u64) {
@@ -78,13 +81,36 @@ impl TagKeeper {
         }
 
         let known = KnownColumns::new(&(self.configured)(), &before.findings);
-        let tagged =
-            add_sensitive_user_columns(&before.catalog, &known, &derived_before, |_| false, vec![]);
-        self.kept.inherit(
-            &successors,
-            latest_sample,
-            &before.catalog,
-            &SensitiveColumns::new(tagged),
-        );
+        let sensitive = sensitive_columns(&before.catalog, &known, &derived_before);
+        self.kept.inherit(&successors, latest_sample, &before.catalog, &sensitive);
     }
+
+    /// Starts from the last report of any edge. A report has only names, so renames are guessed on every engine.
+    fn follow_changes_since_report(&mut self, now: &Catalog) {
+        let configured = (self.configured)();
+        self.kept = KeptTags::from_reports(&configured, now);
+        self.derived = (self.sources.derived_columns)(now);
+
+        let before = reported_catalog(&configured, now);
+        let derived_before = reported_derivations(&configured, &before);
+        let mut successors = columns_with_lost_sources(&derived_before, &self.derived);
+        successors.extend(guess_renamed_columns(&before, now));
+        if successors.is_empty() {
+            return;
+        }
+
+        // Every sample of this edge is newer than those changes.
+        let latest_sample = 0;
+        let known = KnownColumns::new(&configured, &[]);
+        let sensitive = sensitive_columns(&before, &known, &derived_before);
+        self.kept.inherit(&successors, latest_sample, &before, &sensitive);
+    }
+}
+
+fn sensitive_columns(
+    catalog: &Catalog,
+    known: &KnownColumns,
+    derived: &[DerivedColumn],
+) -> SensitiveColumns {
+    SensitiveColumns::new(add_sensitive_user_columns(catalog, known, derived, |_| false, vec![]))
 }

@@ -69,6 +69,7 @@ fn classification_row(classification: v1::ColumnClassification) -> Value {
         untrusted,
         other_tags,
         harmless_keys,
+        filled_from: _,
         source: _,
     } = classification;
 

@@ -20,6 +20,7 @@ fn detected(name: &str, tag: Option<&str>) -> ColumnClassification {
         column: column(name),
         tag: tag.map(|t| t.parse().expect("tag")),
         other_tags: [].into(),
+        filled_from: [].into(),
         keys: Default::default(),
         confidence_percent: 90,
         reason: "name".into(),

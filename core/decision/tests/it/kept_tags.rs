@@ -45,7 +45,9 @@ fn the_successors_of_a_renamed_column_are_guessed() {
         (SAME_TABLE, "id added salary floor", vec![]),
         (SAME_TABLE, "id floor", vec![]),
         (NEW_TABLE, "id salary floor", vec![2]),
-        (NEW_TABLE, "id total floor", vec![]),
+        (NEW_TABLE, "id added floor salary", vec![4]),
+        (NEW_TABLE, "id amount floor", vec![2]),
+        (NEW_TABLE, "id total weight", vec![]),
     ] {
         let successors = guess_renamed_columns(&before, &catalog(oid, columns));
         let of_salary = successors.iter().filter(|it| it.from.column == SALARY);

@@ -252,6 +252,7 @@ fn classify_unsampled_column(
         column: column_ref(relation, column),
         tag: closed.then(|| UNCLASSIFIED.parse().ok()).flatten(),
         other_tags: [].into(),
+        filled_from: [].into(),
         keys: Default::default(),
         confidence_percent: 0,
         reason: "not sampled yet".to_owned(),

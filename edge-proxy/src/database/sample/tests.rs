@@ -141,6 +141,7 @@ async fn columns_of_an_unreadable_table_are_tagged_unclassified() {
             column: column(&found.name),
             tag: None,
             other_tags: [].into(),
+            filled_from: [].into(),
             keys: Default::default(),
             confidence_percent: 90,
             reason: String::new(),

@@ -348,6 +348,7 @@ fn tag_copies(
             column,
             tag: Some(tag),
             other_tags: [].into(),
+            filled_from: [].into(),
             keys: Default::default(),
             confidence_percent: 100,
             reason: format!("deployment {id} filled it with the values of a sensitive column"),

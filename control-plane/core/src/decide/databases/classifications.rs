@@ -62,6 +62,7 @@ pub(super) fn decide_detection_report(
     for column in columns {
         check_length("the reason of a classification", &column.reason)?;
         check_name_lengths(&column.column)?;
+        column.filled_from.iter().try_for_each(check_name_lengths)?;
     }
 
     // The stored list is sorted by column, so that it can be searched and compared.
@@ -252,6 +253,7 @@ fn override_events(
         column: column.clone(),
         tag: tag.cloned(),
         other_tags: [].into(),
+        filled_from: [].into(),
         keys: Default::default(),
         confidence_percent: 100,
         reason: reason.to_owned(),

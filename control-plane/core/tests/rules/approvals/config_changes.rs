@@ -68,6 +68,7 @@ pub(super) fn populated_world() -> World {
         column: column(name),
         tag: tag.map(|it| it.parse().expect("tag")),
         other_tags: [].into(),
+        filled_from: [].into(),
         keys: Default::default(),
         confidence_percent: 90,
         reason: String::new(),

@@ -66,6 +66,7 @@ fn databases_with_one_name_have_their_own_owners_and_classifications() {
         column,
         tag: None,
         other_tags: [].into(),
+        filled_from: [].into(),
         keys: Default::default(),
         confidence_percent: 90,
         reason: String::new(),

@@ -165,6 +165,7 @@ fn email_classifier(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
                 .any(|value| value.contains('@'))
                 .then(|| "pii.email".parse().expect("a tag")),
             other_tags: [].into(),
+            filled_from: [].into(),
             keys: Default::default(),
             confidence_percent: 90,
             reason: "has an @".to_owned(),
