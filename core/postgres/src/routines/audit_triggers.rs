@@ -23,14 +23,27 @@ pub(super) struct StoredColumns<'t> {
 
 /// The tokens of a trigger function, with the trigger's relation and arguments.
 pub(super) struct TriggerBodyScan<'c, 't> {
-    pub(super) catalog: &'c Catalog,
+    catalog: &'c Catalog,
     /// The relation that the trigger is attached to.
-    pub(super) trigger_table: &'c Relation,
-    pub(super) arguments: &'c [String],
-    pub(super) tokens: &'t [String],
+    trigger_table: &'c Relation,
+    arguments: &'c [String],
+    tokens: &'t [String],
+    /// True if the trigger function uses the name of its table, from which any function can compute another.
+    uses_table_name: bool,
 }
 
-impl<'t> TriggerBodyScan<'_, 't> {
+impl<'c, 't> TriggerBodyScan<'c, 't> {
+    pub(super) fn new(
+        catalog: &'c Catalog,
+        trigger_table: &'c Relation,
+        arguments: &'c [String],
+        tokens: &'t [String],
+    ) -> Self {
+        let uses_table_name =
+            ["tg_table_name", "tg_relname", "tg_relid"].iter().any(|it| has_token(tokens, it));
+        Self { catalog, trigger_table, arguments, tokens, uses_table_name }
+    }
+
     /// Returns the columns written by the body's INSERT, UPDATE and MERGE statements, and by the
     /// functions that it calls.
     pub(super) fn written_columns(&self, code: &CodeIndex<'_>) -> Vec<StoredColumns<'t>> {
@@ -133,17 +146,18 @@ impl<'t> TriggerBodyScan<'_, 't> {
     fn guess_dynamic_sql_targets(&self, statement: &[String]) -> Vec<&Relation> {
         let own = self.trigger_table.name.to_lowercase();
         let says = |words: &[String], word: &str| words.iter().any(|token| token == word);
-        let after_own = says(statement, "tg_table_name") || says(statement, "tg_relname");
         let given = |name: &str| {
             let is = |argument: &String| {
                 argument.to_lowercase().rsplit('.').next().is_some_and(|last| last == name)
             };
             self.arguments.iter().any(is)
         };
-        let near = self.relations_matching(|name| {
-            name != own
-                && (given(name) || says(statement, name) || after_own && name.contains(&own))
+        let mut near = self.relations_matching(|name| {
+            let is_named = name != own && (given(name) || says(statement, name));
+            is_named || self.uses_table_name && name.contains(&own)
         });
+        near.retain(|relation| relation.oid != self.trigger_table.oid);
+
         match near.is_empty() {
             true => self.relations_matching(|name| name != own && says(self.tokens, name)),
             false => near,

@@ -346,10 +346,10 @@ fn is_relation_position(tokens: &[String], index: usize) -> bool {
     !is_qualifier && !is_field
 }
 
-/// Returns true if token `index` follows FROM, JOIN, or a comma between the items of a FROM clause.
+/// Returns true if token `index` follows FROM, JOIN, TABLE, or a comma between the items of a FROM clause.
 fn starts_from_item(tokens: &[String], index: usize) -> bool {
     match neighbor(tokens, index, -1) {
-        "from" | "join" => true,
+        "from" | "join" | "table" => true,
         "," => {
             let before = tokens.get(..index).unwrap_or_default().iter().rev();
             let mut boundaries = before.filter(|it| {

@@ -161,7 +161,8 @@ fn only_the_columns_that_can_receive_a_value_derive_from_it() {
 }
 
 /// Each trigger body, with the event of its trigger, copies `people.ssn` to `copy.v`.
-const INDIRECT_COPIES: [(&str, &str); 20] = [
+const INDIRECT_COPIES: [(&str, &str); 21] = [
+    ("AFTER UPDATE ON people", "INSERT INTO copy TABLE changed_rows"),
     (
         "AFTER UPDATE ON people",
         "EXECUTE 'INSERT INTO copy (v, k) VALUES ($1, $2)' USING NEW.ssn, NEW.v",
@@ -224,6 +225,9 @@ fn copies_through_views_partitions_and_returned_rows_are_detected() {
         CREATE VIEW inner_copy AS SELECT v AS w FROM copy;
         CREATE VIEW outer_copy AS SELECT w FROM inner_copy;
         CREATE FUNCTION remember(r people) RETURNS void LANGUAGE sql AS 'INSERT INTO copy (v) VALUES (r.ssn)';
+        CREATE SCHEMA audit; CREATE TABLE audit.people (snapshot text);
+        CREATE FUNCTION log_to(t text, x text) RETURNS void LANGUAGE plpgsql AS $$
+          BEGIN EXECUTE format('INSERT INTO audit.%I VALUES ($1)', t) USING x; END $$;
         CREATE FUNCTION filled(r copy) RETURNS copy LANGUAGE sql AS 'SELECT r.id, r.k, ssn FROM people';";
     assert_eq!(server.run_script(schema), "");
 
@@ -257,6 +261,16 @@ fn copies_through_views_partitions_and_returned_rows_are_detected() {
         ),
     ] {
         assert_eq!(Vec::from_iter(find_copies(("AFTER UPDATE ON people", body))), [expected]);
+    }
+    for body in [
+        "EXECUTE format('INSERT INTO audit.%I VALUES ($1)', TG_TABLE_NAME) USING NEW::text",
+        "DECLARE h text := 'audit.' || TG_RELID::regclass; BEGIN EXECUTE format('INSERT INTO %s VALUES ($1)', h) USING NEW.ssn; END",
+        "PERFORM log_to(TG_TABLE_NAME, NEW.ssn)",
+    ] {
+        assert!(
+            find_copies(("AFTER UPDATE ON people", body)).contains("people.snapshot"),
+            "{body}"
+        );
     }
     for case in NO_COPIES {
         assert_eq!(find_copies(case), BTreeSet::new(), "{case:?}");
