@@ -15,7 +15,7 @@ pytestmark = pytest.mark.timeout(400)
 
 GOOD_TRIGGERS = ["good_row", "good_query", "good_dynamic", "good_stamp"]
 TRIGGERS = ["copies", "nested", "by_procedure", "whole_row", "by_view", "dynamic", "upserts", "refreshes", '"Needs Grant"', "reads_closed",
-            "of_superuser", "creates", "by_operator", "guarded", "guarded_deep"]
+            "of_superuser", "creates", "by_operator", "by_cast", "guarded", "guarded_deep"]
 CLOSED_TABLES = ["tenants", "restrictive", "for_main", "for_roles", "by_name", "by_membership", "deep"]
 VIEWS = ["own_rows", "deep_rows", "tenant_ids", "doubles", "basics", "window_ids", "all_tenants"]
 
@@ -267,3 +267,12 @@ def test_a_function_that_cannot_be_read_is_named(dev):
 def test_an_extensions_object_is_reported_if_it_exposes_a_sensitive_column(dev, with_roles):
     dev.writ("databases", "classify", "shop", "public.spatial_ref_sys.auth_name", "--set", "pii.name", token="ADMIN")
     until("the problem", lambda: "public.spatial_ref_sys.auth_name" in reported(dev), interval=0.5)
+
+
+def test_the_guides_statement_lets_the_roles_list_spatial_columns(dev, with_roles):
+    layers = "SELECT f_table_name FROM geometry_columns"
+    assert "geometry_columns" in harden(dev, "--check").stderr and dev.psql("ANALYST", layers) == ""
+
+    guide = (pathlib.Path(__file__).parents[2] / "docs/guides/database-roles.md").read_text(encoding="utf-8")
+    dev.as_superuser(re.search(r"### PostGIS.*?```sql(.*?)```", guide, re.S)[1])
+    until("the layer", lambda: dev.psql("ANALYST", layers) == "zones" and "geometry_columns" not in harden(dev, "--check").stderr, interval=0.5)

@@ -156,8 +156,16 @@ impl<'c> NeedFinder<'c> {
             needs.extend(functions.filter(|oid| !self.is_of_extension(*oid)).map(Need::Call));
         }
 
-        // The facts of a CALL do not name its procedure.
+        // It has no casts either. A cast is followed if the text names its user-defined target type.
         let words = split_words(text);
+        for cast in &self.catalog.implicit_code().casts {
+            let is_named = split_words(&cast.target).last().is_some_and(|it| words.contains(it));
+            if is_named && cast.target.contains('.') && !self.is_of_extension(cast.function) {
+                needs.insert(Need::Call(cast.function));
+            }
+        }
+
+        // The facts of a CALL do not name its procedure.
         if facts.kinds.contains(&StatementKind::Call)
             && let Some(name) = words.iter().take_while(|word| *word != "(").last()
         {

@@ -4,6 +4,7 @@ use writ_decision::limited_roles::{DerivedMask, RoleProblem, RoleReport, RoleSet
 use writ_edge_postgres::policy_gate::hardening::{
     RoleAccess, SchemaFindings, SchemaInspector, SchemaObjects, derived_masks,
 };
+use writ_model::Catalog;
 use writ_model::config::LoginKind;
 
 use super::setup::RoleSetup;
@@ -43,6 +44,10 @@ impl PostgresDatabase {
                     description: format!("they were not checked, so try again: {error}"),
                 }),
             }
+        }
+
+        if objects.is_some() {
+            report.notes.extend(note_on_postgis_views(&state.catalog));
         }
 
         let inspect = move || {
@@ -86,4 +91,15 @@ impl PostgresDatabase {
         upstream.close().await;
         serde_json::from_str(&expect_single_text_value(rows)?).map_err(|_| PostgresReadError::Shape)
     }
+}
+
+/// Returns a note if PostGIS's lists of spatial columns are empty under the roles, which have only column privileges.
+fn note_on_postgis_views(catalog: &Catalog) -> Option<String> {
+    let view = catalog.relations_named("geometry_columns").next()?;
+    let needs_table_privilege = view.definition.as_deref()?.contains("has_table_privilege");
+    needs_table_privilege.then(|| {
+        "PostGIS's geometry_columns and geography_columns list no table under the roles. If a GIS client needs them, \
+         see \"PostGIS\" in the guide on database roles"
+            .to_owned()
+    })
 }
