@@ -79,3 +79,50 @@ def test_tags_outlast_changes_that_no_edge_has_seen(new_dev):
     reads = [f"SELECT n FROM {table} WHERE id = 1" for table in ("history", "staff", "extras", "unrelated")]
     assert [outcome(dev, sql) for sql in reads] == ["", "", "", SALARY]
     assert outcome(dev, "SELECT m, s.floor, fresh, e.floor FROM history JOIN staff s USING (id) JOIN extras e USING (id) WHERE id = 1") == "3|3|7|3"
+
+
+MIGRATIONS = {
+    "swapped": "CREATE TABLE copy AS TABLE {0}; DROP TABLE {0}; ALTER TABLE copy RENAME TO {0}",
+    "retyped": "ALTER TABLE {0} ADD wide bigint; UPDATE {0} SET wide = n; ALTER TABLE {0} DROP n; ALTER TABLE {0} RENAME wide TO n",
+    "rotated_2026": "ALTER TABLE rotated RENAME TO {0}; CREATE TABLE rotated (LIKE {0})",
+    "detached": "ALTER TABLE whole DETACH PARTITION {0}",
+}
+
+
+@pytest.mark.parametrize("is_edge_down", [False, True])
+def test_tags_outlast_swaps_rotations_and_detached_partitions(new_dev, is_edge_down):
+    dev = new_dev().start("--separate")
+    dev.direct("CREATE TABLE whole (id int, n int) PARTITION BY RANGE (id); CREATE TABLE detached PARTITION OF whole DEFAULT",
+               "INSERT INTO whole SELECT n, 50000 + n FROM generate_series(1, 200) n",
+               *[f"CREATE TABLE {table} AS TABLE whole" for table in ("swapped (id, salary)", "retyped (id, salary)", "rotated", "control")])
+    until("the report", lambda: classification(dev, "public.control.n") == "harmless", interval=0.3)
+
+    # A manual tag stays with its name, so the tables that keep their names get their tags from a former one.
+    for table in "whole", "rotated":
+        dev.writ("databases", "classify", "shop", f"public.{table}.n", "--set", "pii.name", token="ADMIN")
+    dev.direct(*[f"ALTER TABLE {table} RENAME salary TO n" for table in ("swapped", "retyped")])
+    until("the rename", lambda: classification(dev, "public.retyped.n") is not None, interval=0.3)
+    until("the mask", lambda: outcome(dev, "SELECT n FROM rotated WHERE id = 1") == "")
+
+    if is_edge_down:
+        dev.kill("EDGE")
+    dev.direct(*[sql.format(table) for table, sql in MIGRATIONS.items()], "CREATE TABLE later AS SELECT 1 AS id")
+    if is_edge_down:
+        dev.bring_back("edge")
+
+    until("the next report", lambda: classification(dev, "public.later.id") == "harmless", interval=0.3)
+    found = {table: outcome(dev, f"SELECT id, n FROM {table} WHERE id = 1") for table in [*MIGRATIONS, "control"]}
+    assert found == {**dict.fromkeys(MIGRATIONS, "1|"), "control": f"1|{SALARY}"}
+
+
+def test_a_copy_keeps_its_tag_when_its_source_is_emptied(new_dev):
+    dev = new_dev().start()
+    dev.direct(SCHEMA)
+    until("the report", lambda: classification(dev, "public.staff.salary") not in (None, "harmless"), interval=0.3)
+    dev.direct("""ALTER TABLE staff RENAME salary TO n; CREATE OR REPLACE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql
+                  AS 'BEGIN INSERT INTO history (n) VALUES (NEW.n); RETURN NEW; END'""")
+    until("the rename", lambda: classification(dev, "public.staff.n") is not None, interval=0.3)
+
+    dev.direct("TRUNCATE staff; ALTER TABLE staff DROP floor")
+    until("the empty table to lose its tag", lambda: classification(dev, "public.staff.n") == "harmless", interval=0.3)
+    assert outcome(dev, "SELECT n, m FROM history WHERE id = 1") == "|3"

@@ -9,11 +9,12 @@ use std::collections::{BTreeSet, HashMap};
 use writ_model::config::{CONCLUSIVE_PERCENT_MIN, ClassificationSource, ColumnClassification};
 use writ_model::lineage::{DerivedColumn, SourceColumn};
 use writ_model::mask::{DocumentKeys, UNCLASSIFIED};
-use writ_model::{Catalog, Column, ColumnRef, Relation, Tag};
+use writ_model::{Catalog, ColumnRef, Tag};
 use writ_policy::ColumnSensitivity;
 
 use crate::SensitiveColumns;
-use crate::sensitivity::{has_own_rows, resolve_column_name, resolve_source_column};
+use crate::sensitivity::{resolve_column_name, resolve_source_column};
+use crate::successors::{Succession, Successor};
 
 /// The classifications that columns keep, whatever a new sample shows.
 #[derive(Debug, Default)]
@@ -25,28 +26,6 @@ struct KeptTag {
     succession: Succession,
     /// The number of the latest sample that may be older than the data.
     after_sample: u64,
-}
-
-/// A column that takes over the tags of a column in the previous catalog.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Successor {
-    /// The column in the new catalog.
-    pub column: SourceColumn,
-    /// The column in the previous catalog.
-    pub from: SourceColumn,
-    /// The relation between the two.
-    pub succession: Succession,
-}
-
-/// The reason that a column takes over another's tags.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Succession {
-    /// It is the same column.
-    Same,
-    /// It has the place and the type of a column that is gone.
-    Renamed,
-    /// It appeared while the other column disappeared.
-    PerhapsRenamed,
 }
 
 /// What a sample of a table, in its current form, has shown of one column.
@@ -97,23 +76,31 @@ impl KeptTags {
             let Some(old_name) = resolve_column_name(before, from) else { continue };
             let old_tags = sensitive_before.tags(&old_name).iter().filter(|tag| is_specific(tag));
             let mut tags: BTreeSet<Tag> = old_tags.cloned().collect();
-            if let Some(earlier) = self.0.get(&column) {
-                tags.extend(tags_of(&earlier.entry).cloned());
+            if tags.is_empty() {
+                continue;
             }
-            let Some(main_tag) = tags.pop_last() else { continue };
+
+            // A weaker guess must not make an earlier tag easier to refute.
+            let earlier = self.0.get(&column);
+            tags.extend(earlier.iter().flat_map(|it| tags_of(&it.entry)).cloned());
+            let succession = match earlier {
+                Some(earlier) if succession == Succession::PerhapsRenamed => earlier.succession,
+                _ => succession,
+            };
 
             // Every sample that has a new name was taken after the rename.
             let (reason, after_sample) = match succession {
                 Succession::Same => {
                     ("it was filled from a sensitive column".to_owned(), latest_sample)
                 }
-                Succession::Renamed | Succession::PerhapsRenamed => {
-                    (format!("it may be the former column {}", old_name.column), 0)
-                }
+                Succession::Renamed | Succession::PerhapsRenamed => (
+                    format!("it may have the data of {}.{}", old_name.relation, old_name.column),
+                    0,
+                ),
             };
             let entry = ColumnClassification {
                 column: old_name,
-                tag: Some(main_tag),
+                tag: tags.pop_last(),
                 other_tags: tags,
                 filled_from: [].into(),
                 keys: DocumentKeys::default(),
@@ -177,20 +164,6 @@ fn tags_of(entry: &ColumnClassification) -> impl Iterator<Item = &Tag> {
     entry.tag.iter().chain(&entry.other_tags)
 }
 
-/// Returns the columns that have lost a source, each as its own successor. Both lists are sorted.
-#[must_use]
-pub fn columns_with_lost_sources(
-    before: &[DerivedColumn],
-    now: &[DerivedColumn],
-) -> Vec<Successor> {
-    let lost = before.iter().filter(|derivation| now.binary_search(derivation).is_err());
-    let columns: BTreeSet<SourceColumn> = lost.map(|derivation| derivation.column).collect();
-    columns
-        .into_iter()
-        .map(|column| Successor { column, from: column, succession: Succession::Same })
-        .collect()
-}
-
 /// Returns the tags that the `derived` columns had in the catalog `before`, under their names in `now`.
 #[must_use]
 pub fn tags_of_copies(
@@ -209,76 +182,23 @@ pub fn tags_of_copies(
     tagged
 }
 
-/// Returns the columns of `now` that may be renamed columns of `before`, on an engine that identifies objects only by
-/// name. A name that both catalogs have counts as the same column.
+/// Returns the columns that have a tag in the classifications `before` of the catalog `old`, and none in the `findings` for `now`.
 #[must_use]
-pub fn guess_renamed_columns(before: &Catalog, now: &Catalog) -> Vec<Successor> {
-    let is_dropped = |table: &&Relation| now.relation_by_oid(table.oid).is_none();
-    let dropped: Vec<&Relation> = before.relations().iter().filter(is_dropped).collect();
+pub fn untagged_columns(
+    before: &[ColumnClassification],
+    old: &Catalog,
+    findings: &[ColumnClassification],
+    now: &Catalog,
+) -> BTreeSet<SourceColumn> {
+    let detected = before.iter().filter(|it| it.source == ClassificationSource::Detected);
+    let tagged = detected.filter(|it| it.tag.as_ref().is_some_and(is_specific));
+    let mut columns: BTreeSet<SourceColumn> =
+        tagged.filter_map(|it| resolve_source_column(old, &it.column)).collect();
 
-    let mut successors = Vec::new();
-    for table in now.relations().iter().filter(|it| has_own_rows(it.kind)) {
-        let mut add = |old_table: &Relation, old: &Column, new: &Column, succession| {
-            let from = SourceColumn { relation: old_table.oid, column: old.number };
-            let column = SourceColumn { relation: table.oid, column: new.number };
-            successors.push(Successor { column, from, succession });
-        };
-
-        if let Some(old_table) = before.relation_by_oid(table.oid) {
-            for (old, new, succession) in renamed_within_table(old_table, table) {
-                add(old_table, old, new, succession);
-            }
-            continue;
-        }
-        for old_table in dropped.iter().filter(|it| shares_most_columns(it, table)) {
-            for old in &old_table.columns {
-                if let Some(new) = table.column(&old.name) {
-                    add(old_table, old, new, Succession::Renamed);
-                }
-            }
-            for (old, new, succession) in renamed_within_table(old_table, table) {
-                add(old_table, old, new, succession);
-            }
+    for finding in findings.iter().filter(|it| it.tag.as_ref().is_some_and(is_specific)) {
+        if let Some(column) = resolve_source_column(now, &finding.column) {
+            columns.remove(&column);
         }
     }
-    successors
-}
-
-fn shares_most_columns(one: &Relation, other: &Relation) -> bool {
-    let shared = one.columns.iter().filter(|it| other.column(&it.name).is_some()).count();
-    2 * shared > one.columns.len().max(other.columns.len())
-}
-
-fn has_same_column_names(one: &Relation, other: &Relation) -> bool {
-    one.columns.iter().map(|it| &it.name).eq(other.columns.iter().map(|it| &it.name))
-}
-
-/// Returns the pairs of a column that is gone and a new column that may be the same.
-fn renamed_within_table<'r>(
-    before: &'r Relation,
-    now: &'r Relation,
-) -> Vec<(&'r Column, &'r Column, Succession)> {
-    if has_same_column_names(before, now) {
-        return Vec::new();
-    }
-    let is_gone = |column: &Column| now.column(&column.name).is_none();
-    let is_added = |column: &Column| before.column(&column.name).is_none();
-
-    // Renames alone leave every column in its place.
-    let changed =
-        || before.columns.iter().zip(&now.columns).filter(|(old, new)| old.name != new.name);
-    let has_only_renames = before.columns.len() == now.columns.len()
-        && changed()
-            .all(|(old, new)| is_gone(old) && is_added(new) && old.type_name == new.type_name);
-    if has_only_renames {
-        return changed().map(|(old, new)| (old, new, Succession::Renamed)).collect();
-    }
-
-    let mut pairs = Vec::new();
-    for old in before.columns.iter().filter(|it| is_gone(it)) {
-        for new in now.columns.iter().filter(|it| is_added(it)) {
-            pairs.push((old, new, Succession::PerhapsRenamed));
-        }
-    }
-    pairs
+    columns
 }

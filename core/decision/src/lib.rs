@@ -21,6 +21,7 @@ pub mod replay;
 pub mod reported_schema;
 pub mod sensitivity;
 pub mod simulation;
+pub mod successors;
 mod untrusted;
 mod visible_columns;
 pub mod wrong_analysis;

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use writ_decision::SensitiveColumns;
-use writ_decision::kept_tags::{KeptTags, columns_with_lost_sources, guess_renamed_columns};
+use writ_decision::kept_tags::{KeptTags, untagged_columns};
 use writ_decision::reported_schema::{self, reported_catalog, reported_derivations};
 use writ_decision::sensitivity::{KnownColumns, add_sensitive_user_columns};
+use writ_decision::successors::{
+    ObjectIds, Successor, columns_with_lost_sources, guess_successors, inherited_columns,
+};
 use writ_model::Catalog;
 use writ_model::config::ColumnClassification;
 use writ_model::lineage::DerivedColumn;
@@ -27,8 +30,7 @@ pub(crate) struct ClassificationInputs {
 pub(crate) struct TagSources {
     /// Returns the columns that are filled from others, sorted.
     pub(crate) derived_columns: fn(&Catalog) -> Vec<DerivedColumn>,
-    /// True if tables and columns keep their IDs when they are renamed.
-    pub(crate) has_stable_ids: bool,
+    pub(crate) ids: ObjectIds,
 }
 
 /// The kept tags of one database.
@@ -36,7 +38,7 @@ pub(crate) struct TagKeeper {
     configured: ConfiguredClassifications,
     sources: TagSources,
     kept: KeptTags,
-    /// The derived columns of the previous catalog.
+    /// The derived and inherited columns of the previous catalog, sorted.
     derived: Vec<DerivedColumn>,
 }
 
@@ -53,14 +55,28 @@ impl TagKeeper {
         sampler: &TableSamplerHandle,
         findings: &mut [ColumnClassification],
     ) {
-        match previous {
-            Some(view) if Arc::ptr_eq(&view.catalog, catalog) => {}
-            Some(view) => self.follow_change(view, catalog, sampler.revision()),
-            None => self.follow_changes_since_report(catalog),
-        }
+        let is_same_catalog = previous.is_some_and(|view| Arc::ptr_eq(&view.catalog, catalog));
+        let before = match previous {
+            Some(view) => self.state_of_view(view, sampler.revision()),
+            None => self.start_from_report(catalog),
+        };
 
-        self.kept.forget_refuted(catalog, |column| sampler.evidence(catalog, column));
-        self.kept.add_to_findings(findings);
+        if !is_same_catalog {
+            self.derived = (self.sources.derived_columns)(catalog);
+            self.derived.extend(inherited_columns(catalog));
+            self.derived.sort_unstable();
+            self.inherit(&before, &guess_successors(&before.catalog, catalog, before.ids));
+        }
+        self.apply(catalog, sampler, findings);
+
+        // A copy keeps its data when its source is emptied, and so loses its tag.
+        let untagged = untagged_columns(&before.findings, &before.catalog, findings, catalog);
+        let orphans =
+            columns_with_lost_sources(&before.derived, &self.derived, |it| untagged.contains(&it));
+        if !orphans.is_empty() {
+            self.inherit(&before, &orphans);
+            self.apply(catalog, sampler, findings);
+        }
     }
 
     /// Names the sources of derived columns in the `findings` for the latest catalog, so that the next edge knows them.
@@ -68,49 +84,60 @@ impl TagKeeper {
         reported_schema::add_sources(findings, &self.derived, catalog);
     }
 
-    fn follow_change(&mut self, before: &DatabaseView, now: &Catalog, latest_sample: u64) {
-        let derived = (self.sources.derived_columns)(now);
-        let derived_before = std::mem::replace(&mut self.derived, derived);
-
-        let mut successors = columns_with_lost_sources(&derived_before, &self.derived);
-        if !self.sources.has_stable_ids {
-            successors.extend(guess_renamed_columns(&before.catalog, now));
+    fn state_of_view(&self, view: &DatabaseView, latest_sample: u64) -> EarlierState {
+        EarlierState {
+            catalog: Arc::clone(&view.catalog),
+            findings: Arc::clone(&view.findings),
+            derived: self.derived.clone(),
+            ids: self.sources.ids,
+            latest_sample,
         }
+    }
+
+    /// Keeps the tags of the last report of any edge, and returns the state that it describes.
+    fn start_from_report(&mut self, now: &Catalog) -> EarlierState {
+        let configured = (self.configured)();
+        self.kept = KeptTags::from_reports(&configured, now);
+
+        let catalog = reported_catalog(&configured, now);
+        EarlierState {
+            derived: reported_derivations(&configured, &catalog),
+            catalog: Arc::new(catalog),
+            findings: Arc::new(configured),
+            ids: ObjectIds::ByName,
+            latest_sample: 0,
+        }
+    }
+
+    fn inherit(&mut self, before: &EarlierState, successors: &[Successor]) {
         if successors.is_empty() {
             return;
         }
 
         let known = KnownColumns::new(&(self.configured)(), &before.findings);
-        let sensitive = sensitive_columns(&before.catalog, &known, &derived_before);
-        self.kept.inherit(&successors, latest_sample, &before.catalog, &sensitive);
+        let tagged =
+            add_sensitive_user_columns(&before.catalog, &known, &before.derived, |_| false, vec![]);
+        let sensitive = SensitiveColumns::new(tagged);
+        self.kept.inherit(successors, before.latest_sample, &before.catalog, &sensitive);
     }
 
-    /// Starts from the last report of any edge. A report has only names, so renames are guessed on every engine.
-    fn follow_changes_since_report(&mut self, now: &Catalog) {
-        let configured = (self.configured)();
-        self.kept = KeptTags::from_reports(&configured, now);
-        self.derived = (self.sources.derived_columns)(now);
-
-        let before = reported_catalog(&configured, now);
-        let derived_before = reported_derivations(&configured, &before);
-        let mut successors = columns_with_lost_sources(&derived_before, &self.derived);
-        successors.extend(guess_renamed_columns(&before, now));
-        if successors.is_empty() {
-            return;
-        }
-
-        // Every sample of this edge is newer than those changes.
-        let latest_sample = 0;
-        let known = KnownColumns::new(&configured, &[]);
-        let sensitive = sensitive_columns(&before, &known, &derived_before);
-        self.kept.inherit(&successors, latest_sample, &before, &sensitive);
+    fn apply(
+        &mut self,
+        catalog: &Catalog,
+        sampler: &TableSamplerHandle,
+        findings: &mut [ColumnClassification],
+    ) {
+        self.kept.forget_refuted(catalog, |column| sampler.evidence(catalog, column));
+        self.kept.add_to_findings(findings);
     }
 }
 
-fn sensitive_columns(
-    catalog: &Catalog,
-    known: &KnownColumns,
-    derived: &[DerivedColumn],
-) -> SensitiveColumns {
-    SensitiveColumns::new(add_sensitive_user_columns(catalog, known, derived, |_| false, vec![]))
+/// A database before a change.
+struct EarlierState {
+    catalog: Arc<Catalog>,
+    findings: Arc<Vec<ColumnClassification>>,
+    derived: Vec<DerivedColumn>,
+    ids: ObjectIds,
+    /// The number of the latest sample that may be older than the change.
+    latest_sample: u64,
 }

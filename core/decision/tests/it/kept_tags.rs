@@ -1,6 +1,6 @@
 //! Tests the guesses about renamed columns, on an engine that identifies them only by name.
 
-use writ_decision::kept_tags::guess_renamed_columns;
+use writ_decision::successors::{ObjectIds, guess_successors};
 use writ_model::{Catalog, Column, Relation, RelationKind};
 
 /// Returns a catalog with one table, whose columns are numbered from 1.
@@ -49,7 +49,7 @@ fn the_successors_of_a_renamed_column_are_guessed() {
         (NEW_TABLE, "id amount floor", vec![2]),
         (NEW_TABLE, "id total weight", vec![]),
     ] {
-        let successors = guess_renamed_columns(&before, &catalog(oid, columns));
+        let successors = guess_successors(&before, &catalog(oid, columns), ObjectIds::ByName);
         let of_salary = successors.iter().filter(|it| it.from.column == SALARY);
         assert_eq!(Vec::from_iter(of_salary.map(|it| it.column.column)), expected, "{columns}");
     }

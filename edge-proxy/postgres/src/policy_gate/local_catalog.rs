@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use writ_decision::SensitiveColumns;
-use writ_decision::kept_tags::{columns_with_lost_sources, tags_of_copies};
+use writ_decision::kept_tags::tags_of_copies;
+use writ_decision::successors::columns_with_lost_sources;
 use writ_model::{Catalog, Relation, Timestamp};
 use writ_postgres::decision::sensitive_columns;
 use writ_postgres::derived_columns;
@@ -64,7 +65,7 @@ impl SessionLocalCatalog {
         let derived = derived_columns(&catalog);
         let shared_sensitive = state.sensitive_column_set();
         let mut tagged = Vec::new();
-        if !columns_with_lost_sources(&state.derived, &derived).is_empty() {
+        if !columns_with_lost_sources(&state.derived, &derived, |_| false).is_empty() {
             tagged = tags_of_copies(&state.derived, shared_catalog, shared_sensitive, &catalog);
         }
         tagged.extend(sensitive_columns(&catalog, known_columns, is_created_here));

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use writ_decision::successors::ObjectIds;
 use writ_edge_mysql::CatalogSnapshot;
 use writ_edge_mysql::gate::state::ServerDescription;
 use writ_model::Catalog;
@@ -279,7 +280,7 @@ fn start_watching(
 
     let derived_columns = |it: &Catalog| Vec::from_iter(generated_columns(it.implicit_code()));
     let tag_keeper =
-        TagKeeper::new(configured, TagSources { derived_columns, has_stable_ids: false });
+        TagKeeper::new(configured, TagSources { derived_columns, ids: ObjectIds::ByName });
 
     DatabaseWatch::spawn(database.name.clone(), idle_after, |views, observations| {
         MysqlCatalogSource {

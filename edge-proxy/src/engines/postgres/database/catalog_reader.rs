@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use writ_decision::limited_roles::LimitedRole;
+use writ_decision::successors::ObjectIds;
 use writ_edge_postgres::catalog::{
     BUILT_INS_FINGERPRINT_QUERY, BuiltInObjects, CATALOG_FINGERPRINT_QUERY, DefinitionOids,
     LOCKED_DEFINITIONS_QUERY, ParsedCatalog, catalog_query_without, parse_catalog_with_built_ins,
@@ -294,7 +295,7 @@ pub(super) fn start_watching(
 ) -> DatabaseWatch {
     let ClassificationInputs { classifier, configured } = classification;
     let tag_keeper =
-        TagKeeper::new(configured, TagSources { derived_columns, has_stable_ids: true });
+        TagKeeper::new(configured, TagSources { derived_columns, ids: ObjectIds::Stable });
     let sampler = TableSamplerHandle::start::<UpstreamConnection>(
         database.clone(),
         Arc::clone(&credentials),
