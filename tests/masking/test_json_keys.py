@@ -218,6 +218,8 @@ def test_one_key_of_a_masked_document_can_be_changed(dev):
     assert "gold" in returned and "Smith" not in returned and "beta" not in returned
     assert json.loads(dev.direct("SELECT body FROM replies WHERE id = 201")) == {**before, "beta": True, "buyer": {"tier": "gold", "last_name": "Smith"}}
 
+    assert "an index from 0" in outcome(dev, "UPDATE replies SET body['buyer'][-3] = '1' WHERE id = 201", "DEVELOPER")
+
     # The role cannot read this document.
     assert dev.psql("DEVELOPER", "UPDATE charges SET body['beta'] = 'true' WHERE id = 2") == "UPDATE 1"
     assert dev.direct("SELECT body->>'beta', body ? 'card_number' FROM charges WHERE id = 2") == "true|t"

@@ -163,6 +163,12 @@ def test_a_hash_is_not_compared_with_real_values_in_a_temporary_table_or_a_list(
     "CREATE TEMP TABLE kept AS TABLE customers WITH NO DATA; INSERT INTO kept SELECT * FROM customers",
     "CREATE TEMP TABLE kept (id int, email text, birth_date date); INSERT INTO kept (id) SELECT id FROM customers WHERE id < 9; "
     "UPDATE kept SET email = c.email, birth_date = c.birth_date FROM customers c WHERE c.id = kept.id",
+    "CREATE TEMP TABLE first (n int); CREATE TEMP TABLE kept AS TABLE customers",
+    "CREATE TEMP TABLE kept (id int, email text, birth_date date); INSERT INTO kept SELECT id, email AS a, birth_date AS b FROM customers",
+    "CREATE TEMP TABLE kept (id int, email text, birth_date date); MERGE INTO kept USING customers c ON false "
+    "WHEN NOT MATCHED THEN INSERT VALUES (c.id, c.email, c.birth_date)",
+    "CREATE TEMP TABLE first AS SELECT id, email, birth_date AS b FROM customers; ALTER TABLE first RENAME b TO birth_date; "
+    "ALTER TABLE first RENAME TO kept",
     "CREATE TEMP TABLE first (a, b, c) AS SELECT id, email, birth_date FROM customers; "
     "CREATE TEMP TABLE kept (birth_date date, email text, id int); INSERT INTO kept (id, email, birth_date) TABLE first",
 ])
@@ -172,6 +178,10 @@ def test_a_copy_in_a_temporary_table_has_the_rules_of_its_masks(dev, hashed_for_
         with pytest.raises(psycopg.errors.InsufficientPrivilege, match="customers.birth_date is masked"):
             developer.execute(f"{copy}; {oldest}")
         for statement in copy.split("; "):
+            developer.execute(statement)
+
+        # Statements without an effect change nothing.
+        for statement in "BEGIN", "DROP TABLE kept", "SELECT 1", "ROLLBACK", "CREATE TEMP TABLE IF NOT EXISTS kept (birth_date date)":
             developer.execute(statement)
 
         for sql in oldest, "SELECT count(*) FROM kept WHERE email LIKE '%.org'":
@@ -187,7 +197,34 @@ def test_a_copy_in_a_temporary_table_has_the_rules_of_its_masks(dev, hashed_for_
             assert str(session.execute(oldest).fetchone()[0]) == "2001-02-03"
 
 
-@pytest.mark.parametrize("column", ["birth_date", "email"])
+def test_a_copied_mask_does_not_replace_the_real_value(dev):
+    dev.direct("CREATE TABLE payroll (id int PRIMARY KEY, salary int, floor int); INSERT INTO payroll SELECT n, 50000 + n, 3 FROM generate_series(1, 50) n")
+    until("the mask", lambda: outcome(dev, "SELECT salary, floor FROM payroll WHERE id = 1", "DEVELOPER") == "0|3", interval=0.2)
+
+    restore = "UPDATE payroll p SET salary = k.salary FROM (TABLE payroll) k WHERE k.id = p.id AND p.id = 1"
+    for sql in (restore, "UPDATE payroll SET (floor, salary) = (4, (SELECT salary FROM payroll WHERE id = 2)) WHERE id = 1",
+                "WITH moved AS (DELETE FROM payroll WHERE id = 1 RETURNING *) INSERT INTO payroll TABLE moved",
+                "CREATE TEMP TABLE kept AS TABLE payroll; DELETE FROM payroll WHERE id = 1; INSERT INTO payroll SELECT * FROM kept WHERE id = 1"):
+        assert "would store its mask" in outcome(dev, sql, "DEVELOPER"), sql
+    assert outcome(dev, "UPDATE payroll SET (floor, salary) = (4, salary) WHERE id = 1", "DEVELOPER") == "UPDATE 1"
+    assert dev.direct("SELECT salary FROM payroll WHERE id = 1") == "50001"
+
+    # Negative control: without the refusal, the value is lost.
+    use_policy(dev, HASHED_EMAILS + COMPUTES_ON_MASKS)
+    try:
+        outcome(dev, restore, "DEVELOPER")
+        assert dev.direct("SELECT salary FROM payroll WHERE id = 1") == "0"
+    finally:
+        use_policy(dev, HASHED_EMAILS)
+
+
+def test_a_ranking_by_a_redacted_date_is_an_error_even_if_it_shows_the_mask(dev):
+    assert "sorting by it" in outcome(dev, "SELECT * FROM customers ORDER BY birth_date LIMIT 1")
+    for column in "email", "ssn":
+        assert "ERROR" not in outcome(dev, f"SELECT * FROM customers ORDER BY {column} LIMIT 3 OFFSET 3")
+
+
+@pytest.mark.parametrize("column", ["ssn", "email"])
 def test_a_mask_chooses_rows_only_if_the_result_shows_it(dev, column):
     top = f"SELECT id FROM customers ORDER BY {column} DESC, id LIMIT 3"
     for sql in (top, f"SELECT id FROM customers ORDER BY {column} OFFSET 3", f"SELECT id FROM customers ORDER BY {column}",
@@ -232,6 +269,8 @@ WRONG_BY_YEAR = [
     "SELECT count(*) FROM customers WHERE birth_date BETWEEN '1980-03-01' AND '1980-09-30'",
     "SELECT count(*) FROM customers WHERE extract(month FROM birth_date) = 5",
     "SELECT count(*) FROM customers WHERE '1980-01-01' < birth_date",
+    "SELECT to_char(birth_date, 'YYYY-MM') FROM customers WHERE id < 9 ORDER BY id",
+    "SELECT substr(birth_date::text, 6, 2) FROM customers WHERE id < 9 ORDER BY id",
     "SELECT count(DISTINCT birth_date) FROM customers",
     "SELECT avg(age('2027-01-01', birth_date)) FROM customers",
     "SELECT extract(year FROM later) FROM (SELECT id, birth_date + 200 AS later FROM customers) c ORDER BY id",

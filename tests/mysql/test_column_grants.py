@@ -90,7 +90,7 @@ def test_ordinary_work_runs_under_column_grants(dev):
     with connect(dev) as dana:
         assert dana.rows("SELECT * FROM people WHERE id = 2")[0][2] == "***-**-****" and dana.value("SELECT count(*) FROM people") == "30"
         for sql in ("UPDATE people SET visits = visits + 1 WHERE id = 2", "SELECT * FROM people WHERE id = 2 FOR UPDATE", "SELECT * FROM counted",
-                    "CREATE TEMPORARY TABLE copied AS SELECT * FROM people", "SELECT * FROM copied", "CREATE TEMPORARY TABLE alike LIKE counters",
+                    "CREATE TEMPORARY TABLE copied AS SELECT id, visits FROM people", "SELECT * FROM copied", "CREATE TEMPORARY TABLE alike LIKE counters",
                     "UPDATE copied SET visits = visits + 1 WHERE id = 1", "DELETE FROM copied WHERE id = 2",
                     "UPDATE copied JOIN counters ON counters.id = copied.id SET visits = n",
                     "INSERT INTO counters VALUES (1, 2) ON DUPLICATE KEY UPDATE n = n + 1"):

@@ -11,7 +11,8 @@ mask  mask  mask  mask  allow SELECT body FROM support_tickets
 allow allow allow allow allow SELECT id FROM orders FOR UPDATE
 deny  deny  deny  deny  allow SELECT id FROM customers WHERE birth_date > '1990-01-01'
 deny  deny  deny  deny  allow SELECT id FROM customers ORDER BY birth_date DESC LIMIT 3
-mask  mask  mask  mask  allow SELECT id, birth_date FROM customers ORDER BY birth_date DESC LIMIT 3
+deny  deny  deny  deny  allow SELECT id, birth_date FROM customers ORDER BY birth_date DESC LIMIT 3
+mask  mask  mask  mask  allow SELECT id, email FROM customers ORDER BY email LIMIT 3
 allow allow deny  allow allow INSERT INTO products (id, sku, title, price_cents, stock) VALUES (900, 'a', 'b', 1, 1)
 allow allow deny  allow allow INSERT INTO products SELECT * FROM products
 allow deny  deny  allow allow INSERT INTO payments (id, order_id, card_number) VALUES (1, 1, '4111')

@@ -59,6 +59,10 @@ pub fn computation_refusal(
             "is masked for you, so sorting by it would give a wrong answer".to_owned(),
             format!("sort by another column, or {access_hint}"),
         ),
+        MaskMisuse::Stored => (
+            "is masked for you, so the statement would store its mask in place of the real value".to_owned(),
+            format!("leave the column out, or {access_hint}"),
+        ),
         MaskMisuse::HiddenKey => (
             "is masked for you except for its harmless keys, so this use of it would give a wrong answer".to_owned(),
             format!("select the column to see those keys. Write the key in the statement, as in {}->>'key', and not as a parameter (in SQLAlchemy, use literal_column). Otherwise, {access_hint}", column.column),
@@ -67,7 +71,7 @@ pub fn computation_refusal(
             let unit = period.unit().unwrap_or_default();
             (
                 format!("is masked for you except for its {unit}, so this use of it would give a wrong answer"),
-                format!("compute on extract({unit} FROM {name}) or date_trunc('{unit}', {name}). Put AT TIME ZONE 'UTC' after a timestamptz. Otherwise, {access_hint}", name = column.column),
+                format!("compute on extract({unit} FROM {name}) or date_trunc('{unit}', {name}). Write units and dates in the statement, and not as parameters. Put AT TIME ZONE 'UTC' after a timestamptz. Otherwise, {access_hint}", name = column.column),
             )
         }
     };

@@ -85,8 +85,10 @@ pub enum MaskMisuse {
     HashLengths,
     /// A hash is compared with a value that is not known to be a hash.
     HashAndValue,
-    /// A constant mask or a hash decides which rows come first, and the result does not show it.
+    /// A constant mask or a hash decides which rows come first, and the result does not show it or is a ranking.
     HiddenOrder,
+    /// The mask would be stored where the real value belongs.
+    Stored,
     /// The use of a document depends on more than its harmless keys.
     HiddenKey,
     /// The use of a date depends on more than its period, of which the mask shows the start.

@@ -641,7 +641,10 @@ impl Analysis {
             None => self.rewrite_with_masks(catalog, names, masks, false)?,
         };
 
-        if !names.temporary_copies.is_empty() && !self.reads_masked_columns(catalog, masks) {
+        let may_create_table =
+            self.facts.kinds.contains(&StatementKind::Create) && !masks.is_empty();
+        let may_use_copies = may_create_table || !names.temporary_copies.is_empty();
+        if may_use_copies && !self.reads_masked_columns(catalog, masks) {
             outcome.mask_uses = self.uses_of_temporary_copies(catalog, names, masks);
         }
         Ok(outcome)

@@ -143,7 +143,13 @@ impl MysqlRequest<'_> {
         } else if let Some(column) = forbidden_computation {
             let of_table = self.masks.masks_of_relation(&column.schema, &column.relation);
             let mask = of_table.and_then(|masks| masks.get(&column.column));
-            let misuse = mask.map_or(MaskMisuse::Constant, MaskMisuse::of_constant);
+            let stores_rows = [StatementKind::Create, StatementKind::Insert]
+                .iter()
+                .any(|kind| analysis.facts.kinds.contains(kind));
+            let misuse = match mask.map_or(MaskMisuse::Constant, MaskMisuse::of_constant) {
+                MaskMisuse::Constant if stores_rows => MaskMisuse::Stored,
+                misuse => misuse,
+            };
             decision = Arc::new(computation_refusal(
                 &self.policy.subject,
                 column,

@@ -1,11 +1,12 @@
 //! Finds computations on constant masks, whose results would be plausible wrong answers (E10).
 //!
-//! A column may stand by itself in a select list and then also in `ORDER BY`. If it is NOT NULL, it may be
+//! A column may stand by itself in a select list and then also in `ORDER BY`, but a number or a date not with `LIMIT`.
+//! If it is NOT NULL, it may be
 //! tested for NULL and counted. Where rows are compared, as by `DISTINCT` and `GROUP BY`, it may stand beside its table's primary key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_model::ColumnRef;
+use writ_model::{ColumnRef, StatementKind};
 
 use super::{StatementMasker, expressions};
 use crate::analyzer::{StatementAnalyzer, UsedTable};
@@ -54,6 +55,8 @@ struct RowComparisons {
     has_unlisted_columns: bool,
     /// True if any query has `GROUP BY` or `HAVING`.
     has_grouping: bool,
+    /// True for `SELECT … INTO @variable`.
+    fills_variable: bool,
 }
 
 /// The state of the search for computations in one statement.
@@ -113,6 +116,9 @@ impl RowComparisons {
                 }
                 (_, "limit" | "fetch") => {
                     comparisons.limited_queries.insert(query);
+                }
+                (_, "into") if tokens.kind(at + 1) == TokenKind::UserVariable => {
+                    comparisons.fills_variable = true;
                 }
                 (_, "natural") => comparisons.has_natural_join = true,
                 (_, "json_table") => comparisons.has_unlisted_columns = true,
@@ -202,7 +208,7 @@ impl StatementMasker<'_, '_> {
             }
 
             let previous_name_count = names.len();
-            if self.finds_computation(used, &mut names, keeps_null, search) {
+            if self.finds_computation(used, column, &mut names, keeps_null, search) {
                 return true;
             }
 
@@ -224,6 +230,7 @@ impl StatementMasker<'_, '_> {
     fn finds_computation(
         &self,
         used: &UsedTable<'_>,
+        column: &TableColumn,
         names: &mut BTreeSet<String>,
         keeps_null: bool,
         search: &mut ComputationSearch,
@@ -235,9 +242,9 @@ impl StatementMasker<'_, '_> {
             let is_computed = match column_use {
                 ColumnPosition::Sorted => {
                     let TokenPlace { query, output, .. } = self.analyzer.scan.place(at);
-                    orders_result |= output == QueryOutput::Statement
-                        || search.comparisons.limited_queries.contains(&query);
-                    false
+                    let is_limited = search.comparisons.limited_queries.contains(&query);
+                    orders_result |= is_limited || output == QueryOutput::Statement;
+                    is_limited && expressions::has_plausible_constant(column)
                 }
                 ColumnPosition::Selected(alias) => {
                     is_selected = true;
@@ -324,8 +331,11 @@ impl StatementMasker<'_, '_> {
         }
 
         // A write would store the mask as data, and MySQL's protocol cannot warn the client of
-        // that.
-        let is_stored = scan.change.is_some() && !facts.writes.is_empty();
+        // that. A copy in a temporary table or a variable would not be followed.
+        let is_stored = scan.change.is_some()
+            || facts.kinds.contains(&StatementKind::Create)
+            || facts.kinds.contains(&StatementKind::Set)
+            || comparisons.fills_variable;
         if is_stored {
             return true;
         }

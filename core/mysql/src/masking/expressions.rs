@@ -90,17 +90,12 @@ fn visible_part(column: &TableColumn, mask: &ColumnMask) -> Option<VisiblePart> 
 
 /// Makes NULL the mask of each number, date and time, whose redacted constant looks like data. See [`ColumnMasks::prefer_null`].
 pub fn replace_plausible_constants(masks: &mut ColumnMasks, catalog: &MysqlCatalog) {
-    use TypeFamily as T;
-
     let before = masks.clone();
     for (schema, table, name, mask) in before.iter() {
         let columns =
             catalog.table(schema, table).map(|it| it.columns.as_slice()).unwrap_or_default();
         let is_plausible =
-            columns.iter().find(|it| it.name == name).is_some_and(|it| match it.family {
-                T::Number | T::Date | T::DateTime | T::Timestamp | T::Time | T::Year => true,
-                T::Text | T::Json | T::Binary | T::Uuid | T::Other => false,
-            });
+            columns.iter().find(|it| it.name == name).is_some_and(has_plausible_constant);
         if is_plausible {
             masks.insert(schema, table, name, ColumnMask { kind: MaskKind::Null, ..mask.clone() });
         }
@@ -174,4 +169,14 @@ pub(super) fn unique_mask_sql(
     let key: Vec<String> = key.columns.iter().map(|it| quote_name(it)).collect();
     let constant = redacted_text(column, mask);
     Some(format!("RIGHT(CONCAT_WS('-', {constant}, {}), {})", key.join(", "), length_max(column)))
+}
+
+/// Returns true if the redacted value of a column can pass for a real one.
+pub(super) fn has_plausible_constant(column: &TableColumn) -> bool {
+    use TypeFamily as T;
+
+    match column.family {
+        T::Number | T::Date | T::DateTime | T::Timestamp | T::Time | T::Year => true,
+        T::Text | T::Json | T::Binary | T::Uuid | T::Other => false,
+    }
 }

@@ -37,6 +37,7 @@ pub(crate) fn computation_denial(
         MaskMisuse::HashLengths => "a comparison of hashes that are never equal",
         MaskMisuse::HashAndValue => "a comparison of a hash with a real value",
         MaskMisuse::HiddenOrder => "an order by a mask that the result does not show",
+        MaskMisuse::Stored => "a mask stored as data",
         MaskMisuse::HiddenKey => "a use of the masked keys of a document",
         MaskMisuse::WithinPeriod(_) => "a computation on a truncated date",
     };

@@ -74,7 +74,7 @@ pub struct MaskingEffect {
     pub computed_on: Option<Arc<[ColumnRef]>>,
     /// The parameters that are compared with hashed columns, if there are any.
     pub hash_parameters: Option<Arc<Vec<HashParameter>>>,
-    /// The temporary tables that hold masks after the statement, if it changes them.
+    /// The temporary tables after the statement, if it changes them.
     pub temporary_copies: Option<crate::TemporaryCopies>,
     /// True if the statement is an EXPLAIN whose estimates were turned off.
     pub costs_disabled: bool,

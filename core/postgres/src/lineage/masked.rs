@@ -67,7 +67,7 @@ pub struct MaskUses {
     pub computations: Vec<MaskComputation>,
     /// The parameters that it compares with hashed columns.
     pub hash_parameters: Vec<HashParameter>,
-    /// The temporary tables that hold masks afterwards, if it changes them.
+    /// The temporary tables afterwards, if it changes them.
     pub temporary_copies: Option<TemporaryCopies>,
 }
 
@@ -92,16 +92,18 @@ pub(crate) fn find_computations_on_masks(
         pass.copies.tables = names.temporary_copies.clone();
         pass
     });
-    let (mut computed_columns, hidden_keys) = trace_computed_columns(&mut pass, tree);
+    let TracedUses { computed: mut computed_columns, hidden_keys, stored } =
+        trace_uses(&mut pass, tree);
 
     // Some computations on a hash are exact. A second pass finds the others.
-    let (misused_hashes, _) = if reads_hash(facts, masks) || !names.temporary_copies.is_empty() {
-        trace_computed_columns(&mut hash_pass, tree)
+    let misused_hashes = if reads_hash(facts, masks) || !names.temporary_copies.is_empty() {
+        trace_uses(&mut hash_pass, tree).computed
     } else {
         Default::default()
     };
     computed_columns.extend(&misused_hashes);
     computed_columns.extend(&hidden_keys);
+    computed_columns.extend(&stored);
 
     // The sets also hold unmasked columns that were used beside masked ones. Those are skipped.
     let mut computations = Vec::new();
@@ -113,6 +115,8 @@ pub(crate) fn find_computations_on_masks(
             Some(
                 hash_pass.hash_misuses.get(&source).copied().unwrap_or(MaskMisuse::HashComputation),
             )
+        } else if stored.contains(&source) {
+            Some(MaskMisuse::Stored)
         } else if hidden_keys.contains(&source) {
             Some(MaskMisuse::HiddenOrder)
         } else if matches!(mask.kind, MaskKind::HarmlessKeys { .. }) {
@@ -137,16 +141,23 @@ fn reads_hash(facts: &StatementFacts, masks: &ColumnMasks) -> bool {
     of_relations.flat_map(|it| it.values()).any(|mask| matches!(mask.kind, MaskKind::Hash { .. }))
 }
 
-/// Runs a pass that has masks, and returns the columns that the statements compute with, and the masked sort keys that
-/// choose rows but are not in the result.
-fn trace_computed_columns<'a>(
-    pass: &mut LineagePass<'a>,
-    tree: &'a pb::ParseResult,
-) -> (BTreeSet<SourceColumn>, BTreeSet<SourceColumn>) {
+/// The sources that a query string uses in a way that masks can falsify.
+struct TracedUses {
+    /// The columns that it computes with.
+    computed: BTreeSet<SourceColumn>,
+    /// The masked sort keys that order or choose rows, without the result showing that.
+    hidden_keys: BTreeSet<SourceColumn>,
+    /// The columns whose masks it would store in place of real values.
+    stored: BTreeSet<SourceColumn>,
+}
+
+/// Runs a pass that has masks.
+fn trace_uses<'a>(pass: &mut LineagePass<'a>, tree: &'a pb::ParseResult) -> TracedUses {
     // With `masks` set, the pass gives the derivation `Aggregate` to each returned or stored value
     // that is computed from a mask, even if no aggregate function is involved.
     let mut computed_columns: BTreeSet<SourceColumn> = BTreeSet::new();
     let mut hidden_keys = BTreeSet::new();
+    let mut stored = BTreeSet::new();
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
         pass.lineage.outputs.clear();
         pass.lineage.assignments.clear();
@@ -162,6 +173,12 @@ fn trace_computed_columns<'a>(
             pass.choosing_keys.retain(|key| !value.sources.contains(key));
         }
         hidden_keys.append(&mut pass.choosing_keys);
+        hidden_keys.append(&mut pass.ranking_keys);
+
+        for (target, value) in &pass.lineage.assignments {
+            let sources = value.sources.iter();
+            stored.extend(sources.filter(|it| loses_data(pass.mask_lookup(), **it, *target)));
+        }
     }
 
     // Filtering, joining and grouping also count as computations, but sorting does not.
@@ -170,7 +187,16 @@ fn trace_computed_columns<'a>(
             computed_columns.insert(*source);
         }
     }
-    (computed_columns, hidden_keys)
+    TracedUses { computed: computed_columns, hidden_keys, stored }
+}
+
+/// Returns true if storing the mask of `source` in the masked column `target` would pass for moving or restoring real
+/// values. A pseudonym may go into another column.
+fn loses_data(lookup: MaskLookup<'_>, source: SourceColumn, target: SourceColumn) -> bool {
+    let Some((_, _, mask)) = lookup.find(source) else { return false };
+    let is_placeholder =
+        mask_expressions::is_constant(&mask) || matches!(mask.kind, MaskKind::HarmlessKeys { .. });
+    source == target || is_placeholder && lookup.find(target).is_some()
 }
 
 /// Adds `part` to `sum`, without the sources for which `is_exact` holds if `part` is a plain column.
@@ -369,7 +395,15 @@ fn hides_masks(
     if matches!(name, "min" | "max") && is_column(call.args.first()) {
         return !periods::keeps_order(lookup, inputs);
     }
-    !preserves_masks(name, call)
+
+    // Only a whole date shows that it is truncated.
+    let mut masked = inputs.sources.iter().filter_map(|source| lookup.find(*source));
+    let has_period = masked.any(|(_, _, mask)| periods::period_of(&mask).is_some());
+    let takes_part = match name {
+        "to_char" => !has_in_format(call, "DD"),
+        _ => matches!(name, "left" | "right" | "split_part" | "substr" | "substring"),
+    };
+    has_period && takes_part || !preserves_masks(name, call)
 }
 
 /// Returns true if `name` is a built-in function that returns a set.
@@ -381,17 +415,18 @@ pub(super) fn returns_set(name: &str) -> bool {
 fn preserves_masks(name: &str, call: &pb::FuncCall) -> bool {
     let listed_name = name.replacen("jsonb_", "json_", 1);
     match name {
-        "to_char" => formats_year(call),
+        // A masked date is recognized by its year.
+        "to_char" => has_in_format(call, "YYYY"),
         // A pattern that the mask does not match gives NULL.
         "substring" => call.args.get(1).and_then(parse::string_constant).is_none(),
         _ => MASK_PRESERVING_FUNCTIONS.contains(&listed_name.as_str()),
     }
 }
 
-/// Returns true if the format of `to_char` has the whole year, by which a masked date is recognized.
-fn formats_year(call: &pb::FuncCall) -> bool {
+/// Returns true if the format of `to_char` has this upper-case `pattern`.
+fn has_in_format(call: &pb::FuncCall, pattern: &str) -> bool {
     let format = call.args.get(1).and_then(parse::string_constant);
-    format.is_some_and(|text| text.to_ascii_uppercase().contains("YYYY"))
+    format.is_some_and(|text| text.to_ascii_uppercase().contains(pattern))
 }
 
 /// Returns the output column that `GROUP BY 2` refers to.

@@ -81,9 +81,11 @@ pub(crate) struct LineagePass<'a> {
     hash_parameters: Vec<HashParameter>,
     /// The constant masks and hashes whose order chooses rows, as with LIMIT.
     choosing_keys: BTreeSet<SourceColumn>,
+    /// Those of them that make a ranking, which is wrong even if the result shows the mask.
+    ranking_keys: BTreeSet<SourceColumn>,
     /// The masks that have sorted a subquery without choosing its rows.
     subquery_keys: BTreeSet<SourceColumn>,
-    /// The temporary tables that hold masks. There are none without `masks`, and inside a view.
+    /// The temporary tables. There are none without `masks`, and inside a view.
     copies: CopyTracker<'a>,
     /// True while the pass is in one of `matched_filters`.
     is_in_matched_filter: bool,
@@ -130,11 +132,13 @@ impl<'a> LineagePass<'a> {
             hash_misuses: BTreeMap::new(),
             hash_parameters: Vec::new(),
             choosing_keys: BTreeSet::new(),
+            ranking_keys: BTreeSet::new(),
             subquery_keys: BTreeSet::new(),
             copies: CopyTracker {
                 lookup: MaskLookup { catalog, masks: None, finds_only_hashes: false },
                 names,
                 tables: TemporaryCopies::default(),
+                has_dropped: false,
             },
             is_in_matched_filter: false,
             is_in_view: false,
@@ -192,6 +196,7 @@ impl<'a> LineagePass<'a> {
         self.steps = pass.steps;
         self.hash_misuses.append(&mut pass.hash_misuses);
         self.choosing_keys.append(&mut pass.choosing_keys);
+        self.ranking_keys.append(&mut pass.ranking_keys);
         self.subquery_keys.append(&mut pass.subquery_keys);
         Some((columns?, pass.finish()))
     }
@@ -206,7 +211,7 @@ impl<'a> LineagePass<'a> {
                 self.trace_write(node, None);
             }
             Some(NodeEnum::MergeStmt(_)) => {
-                // The assignments in its WHEN clauses are not traced.
+                // Only a pass with masks traces the assignments in its WHEN clauses.
                 self.lineage.partial = true;
                 self.trace_write(node, None);
             }
@@ -230,13 +235,8 @@ impl<'a> LineagePass<'a> {
             }
             Some(NodeEnum::CopyStmt(copy)) => self.trace_nested_statement(copy.query.as_deref()),
 
-            Some(NodeEnum::TruncateStmt(truncate)) => {
-                self.copies.note_emptied_tables(&truncate.relations)
-            }
-            Some(NodeEnum::CreateStmt(create)) if !create.if_not_exists => {
-                self.copies.note_new_table(create.relation.as_ref(), Vec::new())
-            }
-            _ => {}
+            Some(other) => self.copies.note_definition(other),
+            None => {}
         }
     }
 
@@ -641,7 +641,7 @@ impl<'a> LineagePass<'a> {
         let name = alias.map_or(&relation.relname, |a| &a.aliasname);
         let cte =
             if relation.schemaname.is_empty() { find_cte(scope, &relation.relname) } else { None };
-        let derived = cte.or_else(|| self.copies.tables.columns_of(relation).map(Some));
+        let derived = cte.or_else(|| self.copies.masked_columns_of(relation).map(Some));
         let columns = match derived.map(Option::<&Vec<_>>::cloned) {
             Some(Some(columns)) if self.charge_budget(columns_budget_cost(&columns)) => {
                 FromItemColumns::Derived(columns)

@@ -1,6 +1,7 @@
 //! Finds the sort keys whose masks order or choose rows unseen (E10): the top three by a constant are just any three rows.
 //!
 //! Sorting by a mask is allowed where the result shows that mask, because applications sort and page by visible columns.
+//! The first rows by a redacted number or date are a ranking, and are refused even then.
 
 use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::MaskKind;
@@ -27,18 +28,23 @@ pub(super) fn note_choosing_keys(
     usage: IndirectUse,
     first_use: usize,
 ) {
+    // A plain DISTINCT has one empty item.
+    let has_distinct_on = select.distinct_clause.iter().any(|item| item.node.is_some());
+    let chooses_rows = has_limit(select) || has_distinct_on;
+
     let mut keys = Vec::new();
     for (_, source) in pass.lineage.uses.iter().skip(first_use).filter(|it| it.0 == usage) {
-        let Some((_, _, mask)) = pass.mask_lookup().find(*source) else { continue };
+        let Some((_, column, mask)) = pass.mask_lookup().find(*source) else { continue };
+        if chooses_rows && is_constant(&mask) && matches!(column.type_category, 'N' | 'D') {
+            pass.ranking_keys.insert(*source);
+        }
         if loses_order(&mask) || matches!(mask.kind, MaskKind::Hash { .. }) {
             keys.push(*source);
         }
     }
 
-    // A plain DISTINCT has one empty item.
-    let has_distinct_on = select.distinct_clause.iter().any(|item| item.node.is_some());
     let is_outermost = pass.depth == 1;
-    if is_outermost || has_limit(select) || has_distinct_on {
+    if is_outermost || chooses_rows {
         pass.choosing_keys.extend(keys);
     } else {
         pass.subquery_keys.extend(keys);

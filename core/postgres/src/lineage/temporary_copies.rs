@@ -1,6 +1,7 @@
 //! Follows masks into a session's temporary tables, so that a computation on the copy has the same rules (E10).
 //!
-//! A column counts as a copy from the statement that stores a mask in it until its table is dropped or truncated.
+//! A statement is noted before it runs, and can fail or be rolled back. A column therefore counts as a copy from the
+//! statement that stores a mask in it until a new table takes its table's name.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::lineage::Derivation;
@@ -11,47 +12,106 @@ use super::{LineageAccumulator, TracedColumn};
 use crate::names::search_path::{NameContext, ResolvedRelation, TEMP_SCHEMA_ALIAS};
 use crate::names::temporary_copies::TemporaryCopies;
 
-/// The temporary tables that hold masks, after the statements of a query string so far.
+/// The temporary tables after the statements of a query string so far. It notes nothing in a pass without masks.
 pub(super) struct CopyTracker<'a> {
     pub(super) lookup: MaskLookup<'a>,
     pub(super) names: &'a NameContext,
     pub(super) tables: TemporaryCopies,
+    /// True if a statement so far has dropped something.
+    pub(super) has_dropped: bool,
 }
 
 impl CopyTracker<'_> {
+    /// Returns the known columns of the table that `name` refers to, if it is temporary and holds masks.
+    pub(super) fn masked_columns_of(&self, name: &pb::RangeVar) -> Option<&Vec<TracedColumn>> {
+        let columns = self.tables.columns_of(&name.relname)?;
+        let has_mask = columns.iter().any(|column| !column.value.sources.is_empty());
+        (has_mask && self.may_be_temporary(name)).then_some(columns)
+    }
+
+    /// Notes a statement that reads no rows.
+    pub(super) fn note_definition(&mut self, statement: &NodeEnum) {
+        match statement {
+            NodeEnum::CreateStmt(create) => {
+                let columns = create.table_elts.iter().flat_map(|it| self.defined_columns(it));
+                self.note_new_table(create.relation.as_ref(), columns.collect());
+            }
+            NodeEnum::RenameStmt(rename) => self.note_rename(rename),
+            NodeEnum::DropStmt(_) | NodeEnum::DiscardStmt(_) => self.has_dropped = true,
+            _ => {}
+        }
+    }
+
+    fn defined_columns(&self, element: &Node) -> Vec<TracedColumn> {
+        match &element.node {
+            Some(NodeEnum::ColumnDef(column)) => vec![empty_column(&column.colname)],
+            Some(NodeEnum::TableLikeClause(pb::TableLikeClause {
+                relation: Some(model), ..
+            })) => {
+                if let ResolvedRelation::Relation(table) = self.resolve(model) {
+                    return table.columns.iter().map(|it| empty_column(&it.name)).collect();
+                }
+                let columns = self.tables.columns_of(&model.relname).into_iter().flatten();
+                columns.map(|it| empty_column(&it.name)).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn note_rename(&mut self, rename: &pb::RenameStmt) {
+        let Some(table) = rename.relation.as_ref().filter(|it| self.may_be_temporary(it)) else {
+            return;
+        };
+        let Some(mut columns) = self.tables.columns_of(&table.relname).cloned() else { return };
+
+        if rename.rename_type() == pb::ObjectType::ObjectTable {
+            return self.set_columns(&rename.newname, columns);
+        }
+        for column in columns.iter_mut().filter(|it| it.name == rename.subname) {
+            column.name.clone_from(&rename.newname);
+        }
+        self.set_columns(&table.relname, columns);
+    }
+
     /// Notes the table that `CREATE TABLE AS` or `SELECT INTO` fills with `columns`.
     pub(super) fn note_filled_table(&mut self, target: &pb::IntoClause, columns: &[TracedColumn]) {
-        let stored = if target.skip_data { Vec::new() } else { columns.to_vec() };
+        let stored = match target.skip_data {
+            true => columns.iter().map(|it| empty_column(&it.name)).collect(),
+            false => columns.to_vec(),
+        };
         self.note_new_table(target.rel.as_ref(), rename_columns(stored, &target.col_names));
     }
 
-    /// Notes that a statement creates `table` with `columns`. It replaces an earlier table of that name.
-    pub(super) fn note_new_table(
-        &mut self,
-        table: Option<&pb::RangeVar>,
-        columns: Vec<TracedColumn>,
-    ) {
-        if let Some(table) = table
-            && self.names.schema_of_new_relation(table) == TEMP_SCHEMA_ALIAS
-        {
+    fn note_new_table(&mut self, table: Option<&pb::RangeVar>, columns: Vec<TracedColumn>) {
+        let Some(table) = table else { return };
+        let is_temporary = self.names.schema_of_new_relation(table) == TEMP_SCHEMA_ALIAS;
+        if self.lookup.masks.is_none() || !is_temporary {
+            return;
+        }
+
+        // If the table exists, the statement fails or does nothing.
+        if self.has_dropped || !self.names.temp_relations.contains(&table.relname) {
             self.set_columns(&table.relname, columns);
         }
     }
 
-    /// Notes the `values` that `insert` stores, if its target is temporary.
-    pub(super) fn note_insert(&mut self, insert: &pb::InsertStmt, values: &[TracedColumn]) {
-        let Some(table) = insert.relation.as_ref().filter(|it| self.may_be_temporary(it)) else {
+    /// Notes the `values` that are inserted into the `listed` columns of `table`, or else into its first ones.
+    pub(super) fn note_insert(
+        &mut self,
+        table: &pb::RangeVar,
+        listed: &[Node],
+        values: &[TracedColumn],
+    ) {
+        if !self.may_be_temporary(table) {
             return;
-        };
+        }
 
-        // Without a list, a column of an unknown table probably has the name of its value.
-        let known_columns = self.tables.columns_of(table);
+        // Without a list, an unknown column probably has the name of its value.
+        let known_columns = self.tables.columns_of(&table.relname);
         let mut stored = values.to_vec();
         for (position, column) in stored.iter_mut().enumerate() {
-            if let Some(Node { node: Some(NodeEnum::ResTarget(listed)) }) =
-                insert.cols.get(position)
-            {
-                column.name.clone_from(&listed.name);
+            if let Some(Node { node: Some(NodeEnum::ResTarget(target)) }) = listed.get(position) {
+                column.name.clone_from(&target.name);
             } else if let Some(known) = known_columns.and_then(|it| it.get(position)) {
                 column.name.clone_from(&known.name);
             }
@@ -65,8 +125,8 @@ impl CopyTracker<'_> {
             return;
         }
 
-        let mut columns = self.tables.columns_of(table).cloned().unwrap_or_default();
-        for new in stored {
+        let mut columns = self.tables.columns_of(&table.relname).cloned().unwrap_or_default();
+        for new in stored.into_iter().filter(|it| self.has_mask(it)).collect::<Vec<_>>() {
             let Some(column) = columns.iter_mut().find(|column| column.name == new.name) else {
                 columns.push(new);
                 continue;
@@ -74,38 +134,39 @@ impl CopyTracker<'_> {
             let mut both = LineageAccumulator::new();
             both.add(&column.value);
             both.add(&new.value);
-            column.value = both.into_lineage(column.value.derivation == Derivation::Identity);
+            column.value = both.into_lineage(new.value.derivation == Derivation::Identity);
         }
         self.set_columns(&table.relname, columns);
     }
 
-    /// Forgets the masks in the `tables` of a TRUNCATE.
-    pub(super) fn note_emptied_tables(&mut self, tables: &[Node]) {
-        for table in tables {
-            if let Some(NodeEnum::RangeVar(table)) = &table.node
-                && self.may_be_temporary(table)
-            {
-                self.tables.remove(&table.relname);
-            }
-        }
+    fn resolve(&self, table: &pb::RangeVar) -> ResolvedRelation<'_> {
+        self.names.resolve_relation_name(self.lookup.catalog, &table.schemaname, &table.relname)
     }
 
-    /// Returns false in a pass without masks. A table that the same query string creates is unknown.
+    /// A table that the same query string creates is unknown.
     fn may_be_temporary(&self, table: &pb::RangeVar) -> bool {
-        let MaskLookup { catalog, masks, .. } = self.lookup;
-        masks.is_some()
+        self.lookup.masks.is_some()
             && matches!(
-                self.names.resolve_relation_name(catalog, &table.schemaname, &table.relname),
+                self.resolve(table),
                 ResolvedRelation::Temporary | ResolvedRelation::Unknown
             )
     }
 
-    fn set_columns(&mut self, table: &str, columns: Vec<TracedColumn>) {
-        let mut sources = columns.iter().flat_map(|column| &column.value.sources);
-        if sources.any(|source| self.lookup.find(*source).is_some()) {
-            self.tables.insert(table, columns);
-        } else {
-            self.tables.remove(table);
+    fn has_mask(&self, column: &TracedColumn) -> bool {
+        column.value.sources.iter().any(|source| self.lookup.find(*source).is_some())
+    }
+
+    fn set_columns(&mut self, table: &str, mut columns: Vec<TracedColumn>) {
+        for column in columns.iter_mut().filter(|it| !self.has_mask(it)) {
+            *column = empty_column(&column.name);
+        }
+        if !columns.is_empty() || self.tables.columns_of(table).is_some() {
+            self.tables.insert(table, columns, &self.names.temp_relations);
         }
     }
+}
+
+/// Returns a column without sources.
+fn empty_column(name: &str) -> TracedColumn {
+    TracedColumn { name: name.to_owned(), value: LineageAccumulator::new().into_lineage(false) }
 }

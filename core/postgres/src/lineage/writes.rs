@@ -2,12 +2,23 @@
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
-use writ_model::lineage::{IndirectUse, SourceColumn};
+use writ_model::lineage::{IndirectUse, SourceColumn, ValueLineage};
 
 use super::helpers::{column_number, is_column};
 use super::{
     FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn,
 };
+use crate::syntax_tree::nodes::{assigned_columns, is_const_or_param};
+use crate::syntax_tree::parse;
+
+/// The relation that a statement writes.
+#[derive(Clone, Copy)]
+struct WrittenRelation<'a> {
+    name: &'a pb::RangeVar,
+    alias: &'a str,
+    /// `None` if the catalog does not have it, or if it is an expanded view.
+    table: Option<&'a Relation>,
+}
 
 impl<'a> LineagePass<'a> {
     /// Records the lineage of an INSERT, UPDATE, DELETE or MERGE: the columns that its stored
@@ -35,10 +46,11 @@ impl<'a> LineagePass<'a> {
         let mut scope = LineageScope { items: Vec::new(), outer, ctes: Vec::new() };
         self.trace_ctes(with_clause.as_ref(), &mut scope);
         let target_item = self.trace_range_var(target_name, &scope);
-        let target = match target_item.columns {
+        let table = match target_item.columns {
             FromItemColumns::Relation(relation) => Some(relation),
             _ => None,
         };
+        let target = WrittenRelation { name: target_name, alias: target_item.alias, table };
         scope.items.push(target_item);
 
         // Each arm traces the clauses of its statement, and yields the RETURNING clause.
@@ -51,9 +63,7 @@ impl<'a> LineagePass<'a> {
                 for item in &update.from_clause {
                     self.trace_from_item(item, &mut scope);
                 }
-                let unresolved = self.trace_set_list(target, &update.target_list, &scope);
-                self.copies.note_stored_values(target_name, unresolved);
-
+                self.trace_set_list(target, &update.target_list, &scope);
                 let filter = update.where_clause.as_deref();
                 self.trace_indirect_use(IndirectUse::Filter, filter, &scope);
                 &update.returning_clause
@@ -67,7 +77,7 @@ impl<'a> LineagePass<'a> {
                 &delete.returning_clause
             }
             NodeEnum::MergeStmt(merge) => {
-                self.trace_merge(merge, &mut scope);
+                self.trace_merge(merge, target, &mut scope);
                 &merge.returning_clause
             }
             _ => return None,
@@ -80,26 +90,48 @@ impl<'a> LineagePass<'a> {
     }
 
     /// Adds the source of a MERGE to `scope`, and records the columns that its conditions use.
-    fn trace_merge(&mut self, merge: &'a pb::MergeStmt, scope: &mut LineageScope<'a, '_>) {
+    fn trace_merge(
+        &mut self,
+        merge: &'a pb::MergeStmt,
+        target: WrittenRelation<'a>,
+        scope: &mut LineageScope<'a, '_>,
+    ) {
         if let Some(source) = &merge.source_relation {
             self.trace_from_item(source, scope);
         }
         self.trace_indirect_use(IndirectUse::Join, merge.join_condition.as_deref(), scope);
 
         for clause in &merge.merge_when_clauses {
-            if let Some(NodeEnum::MergeWhenClause(when)) = &clause.node {
-                self.trace_indirect_use(IndirectUse::Filter, when.condition.as_deref(), scope);
+            let Some(NodeEnum::MergeWhenClause(when)) = &clause.node else { continue };
+            self.trace_indirect_use(IndirectUse::Filter, when.condition.as_deref(), scope);
+            if self.masks.is_none() {
+                continue;
             }
+
+            if when.command_type() == pb::CmdType::CmdUpdate {
+                self.trace_set_list(target, &when.target_list, scope);
+                continue;
+            }
+            let mut values = Vec::new();
+            for value in &when.values {
+                let mut sum = LineageAccumulator::new();
+                self.trace_expr(value, scope, &mut sum);
+                values.push(TracedColumn {
+                    name: String::new(),
+                    value: sum.into_lineage(is_column(Some(value))),
+                });
+            }
+            self.copies.note_insert(target.name, &when.target_list, &values);
+            self.lineage.assignments.extend(inserted_values(target, &when.target_list, values));
         }
     }
 
     /// Records, for each column that an INSERT fills, the table columns that its value comes from.
-    /// `target` is the written table, or `None` if it is not known. `scope` holds the statement's
-    /// WITH queries and its target.
+    /// `scope` holds the statement's WITH queries and its target.
     fn trace_insert(
         &mut self,
         insert: &'a pb::InsertStmt,
-        target: Option<&Relation>,
+        target: WrittenRelation<'a>,
         scope: &mut LineageScope<'a, '_>,
     ) {
         let source = insert.select_stmt.as_deref().and_then(|source| source.node.as_ref());
@@ -116,17 +148,8 @@ impl<'a> LineagePass<'a> {
             scope.ctes = source_scope.ctes;
         }
 
-        self.copies.note_insert(insert, &source_columns);
-
-        // The source's columns fill the target's columns by position.
-        if let Some(target) = target {
-            let numbers = Self::inserted_column_numbers(insert, target);
-            for (number, source_column) in numbers.into_iter().zip(source_columns) {
-                let Some(number) = number else { continue };
-                let assigned_column = SourceColumn { relation: target.oid, column: number };
-                self.lineage.assignments.push((assigned_column, source_column.value));
-            }
-        }
+        self.copies.note_insert(target.name, &insert.cols, &source_columns);
+        self.lineage.assignments.extend(inserted_values(target, &insert.cols, source_columns));
 
         // ON CONFLICT can refer to the proposed row as `excluded`, whose columns are not followed.
         if let Some(conflict) = &insert.on_conflict_clause {
@@ -141,46 +164,85 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    /// Returns the number of each column that `insert` fills, or `None` for an unknown name.
-    fn inserted_column_numbers(insert: &pb::InsertStmt, target: &Relation) -> Vec<Option<i16>> {
-        if insert.cols.is_empty() {
-            return target.columns.iter().map(|column| Some(column.number)).collect();
-        }
-
-        let mut numbers = Vec::new();
-        for node in &insert.cols {
-            if let Some(NodeEnum::ResTarget(column)) = &node.node {
-                numbers.push(column_number(target, &column.name));
-            }
-        }
-        numbers
-    }
-
-    /// Records the assignments of a SET list. Returns those whose column the catalog does not have.
     fn trace_set_list(
         &mut self,
-        target: Option<&Relation>,
+        target: WrittenRelation<'a>,
         list: &'a [Node],
         scope: &LineageScope<'a, '_>,
-    ) -> Vec<TracedColumn> {
+    ) {
         let mut unresolved = Vec::new();
         for item in list {
             let Some(NodeEnum::ResTarget(column)) = &item.node else { continue };
+            // The rewrite keeps the real value in such an assignment.
+            if self.masks.is_some() && keeps_own_value(column, target.alias) {
+                continue;
+            }
+
             let mut sum = LineageAccumulator::new();
-            self.trace_optional_expr(column.val.as_deref(), scope, &mut sum);
+            self.trace_optional_expr(assigned_value(column, self.masks.is_some()), scope, &mut sum);
             let identity = is_column(column.val.as_deref()) && column.indirection.is_empty();
             let value = sum.into_lineage(identity);
 
-            let Some((relation, number)) =
-                target.and_then(|t| Some((t.oid, column_number(t, &column.name)?)))
-            else {
-                self.lineage.partial = true;
-                unresolved.push(TracedColumn { name: column.name.clone(), value });
-                continue;
-            };
-            let place = SourceColumn { relation, column: number };
-            self.lineage.assignments.push((place, value));
+            match target.table.and_then(|table| source_column(table, &column.name)) {
+                Some(place) => self.lineage.assignments.push((place, value)),
+                None => {
+                    self.lineage.partial = true;
+                    unresolved.push(TracedColumn { name: column.name.clone(), value });
+                }
+            }
         }
-        unresolved
+        self.copies.note_stored_values(target.name, unresolved);
+    }
+}
+
+fn source_column(table: &Relation, name: &str) -> Option<SourceColumn> {
+    Some(SourceColumn { relation: table.oid, column: column_number(table, name)? })
+}
+
+/// Pairs the `values` of an insert with the `listed` columns of its target, or else with its first ones.
+fn inserted_values(
+    target: WrittenRelation<'_>,
+    listed: &[Node],
+    values: Vec<TracedColumn>,
+) -> Vec<(SourceColumn, ValueLineage)> {
+    let Some(table) = target.table else { return Vec::new() };
+    let mut names = assigned_columns(listed);
+    if names.is_empty() {
+        names = table.columns.iter().map(|column| column.name.clone()).collect();
+    }
+
+    let pairs = names.iter().zip(values);
+    pairs.filter_map(|(name, it)| Some((source_column(table, name)?, it.value))).collect()
+}
+
+/// Returns the value of an assignment. With `is_exact`, that of `(a, b) = (x, y)` is only its own field of the row.
+fn assigned_value(assignment: &pb::ResTarget, is_exact: bool) -> Option<&Node> {
+    let value = assignment.val.as_deref()?;
+    if is_exact
+        && let Some(NodeEnum::MultiAssignRef(part)) = &value.node
+        && let Some(Node { node: Some(NodeEnum::RowExpr(row)) }) = part.source.as_deref()
+    {
+        return row.args.get(usize::try_from(part.colno - 1).ok()?);
+    }
+    Some(value)
+}
+
+/// Returns true for `SET a = a` and `SET a = COALESCE($1, a)` on the target `alias`.
+fn keeps_own_value(assignment: &pb::ResTarget, alias: &str) -> bool {
+    let is_exact = true;
+    let value = assigned_value(assignment, is_exact);
+    let kept = match value.and_then(|it| it.node.as_ref()) {
+        Some(NodeEnum::CoalesceExpr(call)) => match call.args.as_slice() {
+            [first, last] if is_const_or_param(first) => Some(last),
+            _ => None,
+        },
+        _ => value,
+    };
+
+    let Some(Node { node: Some(NodeEnum::ColumnRef(reference)) }) = kept else { return false };
+    match parse::strings(&reference.fields).as_slice() {
+        [column] => *column == assignment.name,
+        [.., table, column] => table == alias && *column == assignment.name,
+        [] => false,
     }
 }

@@ -24,7 +24,7 @@ pub struct NameContext {
     /// The temporary relations that run code: views, and tables with triggers, rules or code
     /// attached to columns.
     pub temp_with_code: Box<[String]>,
-    /// The temporary tables in which the session has stored masks.
+    /// The columns of the temporary tables, if the session has masks.
     pub temporary_copies: TemporaryCopies,
     /// The setting of that name. With `off`, a backslash is an escape character in plain strings.
     pub standard_conforming_strings: bool,
@@ -82,7 +82,7 @@ pub(crate) enum ResolvedRelation<'a> {
 /// The alias that every session has for its temporary schema.
 pub(crate) const TEMP_SCHEMA_ALIAS: &str = "pg_temp";
 
-pub(crate) fn is_temporary(schema: &str) -> bool {
+fn is_temporary(schema: &str) -> bool {
     schema == "pg_temp" || schema.starts_with("pg_temp_")
 }
 

@@ -397,7 +397,6 @@ impl Gate for PolicyGate {
     ) -> Arc<PostgresDecision> {
         // The gate switches to `names` only for this decision.
         let saved_names = Arc::clone(&self.evaluator.names);
-        let saved_copies = self.evaluator.sql_names.temporary_copies.clone();
         let saved_version = self.version();
         self.set_names(SessionNames::clone(names));
 
@@ -416,7 +415,6 @@ impl Gate for PolicyGate {
 
         // Changing the names advances the gate's version, which would invalidate the session's
         // other decisions. The version is therefore restored along with the names.
-        self.evaluator.sql_names.temporary_copies = saved_copies;
         self.set_names(SessionNames::clone(&saved_names));
         self.evaluator.inputs.restore_version(saved_version);
         decision
@@ -442,9 +440,7 @@ impl Gate for PolicyGate {
         self.evaluator.keep_writer_role_name(&mut names);
         let main_role =
             self.evaluator.role.as_ref().map(|_| self.state().database.username.as_str().into());
-        let mut temporary_copies = std::mem::take(&mut self.evaluator.sql_names.temporary_copies);
-        temporary_copies.retain_existing(&names.temp_relations);
-
+        let temporary_copies = std::mem::take(&mut self.evaluator.sql_names.temporary_copies);
         self.evaluator.sql_names = NameContext {
             temporary_copies,
             main_role,

@@ -11,7 +11,7 @@ use writ_model::{MaskKind, Relation};
 
 use super::{
     DOCUMENT_OVERWRITE_ERROR, MASK_OVERWRITE_ERROR, MaskedAssignment, NEW_VALUES_ALIAS,
-    assigned_value_at, raise_if_sql,
+    assigned_value_at, constant_text, raise_if_sql,
 };
 use crate::analyzer::MaskRewriter;
 use crate::mask_sql::json_masks::{contains_mask_sql, is_array_of_scalars, steps_below};
@@ -117,6 +117,14 @@ impl MaskRewriter<'_> {
                 ));
             }
 
+            // It also fails if a negative index is beyond the start of an array, which would reveal its length.
+            if may_be_negative_index(last) {
+                return self.refuse_rewrite(format!(
+                    "a subscript of the masked document {} must be a constant key, or an index from 0",
+                    target.name
+                ));
+            }
+
             let given = format!("{NEW_VALUES_ALIAS}.c1");
             let mut is_copy = contains_mask_sql(&given);
             if may_be_partly_shown(mask, parents, last) {
@@ -158,13 +166,19 @@ fn may_be_partly_shown(mask: &ColumnMask, parents: &[Node], last: &Node) -> bool
     let MaskKind::HarmlessKeys { keys } = &mask.kind else { return false };
     let Some(parent) = constant_path(parents) else { return false };
 
-    // An index or a parameter can name any value below its parent.
+    // An index can name any value below its parent.
     let steps = match constant_key(last) {
         Some(key) => BTreeSet::from([key]),
         None => steps_below(keys, &parent),
     };
     let mut paths = steps.into_iter().map(|step| DocumentKeys::child_path(&parent, step));
     paths.any(|path| !steps_below(keys, &path).is_empty() && !is_array_of_scalars(keys, &path))
+}
+
+fn may_be_negative_index(subscript: &Node) -> bool {
+    let Some(NodeEnum::AIndices(subscript)) = &subscript.node else { return true };
+    let text = subscript.uidx.as_deref().and_then(constant_text);
+    text.is_none_or(|text| text.trim_start().starts_with('-'))
 }
 
 fn constant_path(subscripts: &[Node]) -> Option<String> {
