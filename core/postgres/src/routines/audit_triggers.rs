@@ -28,8 +28,8 @@ pub(super) struct TriggerBodyScan<'c, 't> {
     trigger_table: &'c Relation,
     arguments: &'c [String],
     tokens: &'t [String],
-    /// True if the trigger function uses the name of its table, from which any function can compute another.
-    uses_table_name: bool,
+    /// The text of the trigger function, also while `tokens` are those of a function that it calls.
+    trigger_text: &'c str,
 }
 
 impl<'c, 't> TriggerBodyScan<'c, 't> {
@@ -37,11 +37,10 @@ impl<'c, 't> TriggerBodyScan<'c, 't> {
         catalog: &'c Catalog,
         trigger_table: &'c Relation,
         arguments: &'c [String],
+        trigger_text: &'c str,
         tokens: &'t [String],
     ) -> Self {
-        let uses_table_name =
-            ["tg_table_name", "tg_relname", "tg_relid"].iter().any(|it| has_token(tokens, it));
-        Self { catalog, trigger_table, arguments, tokens, uses_table_name }
+        Self { catalog, trigger_table, arguments, tokens, trigger_text }
     }
 
     /// Returns the columns written by the body's INSERT, UPDATE and MERGE statements, and by the
@@ -154,14 +153,39 @@ impl<'c, 't> TriggerBodyScan<'c, 't> {
         };
         let mut near = self.relations_matching(|name| {
             let is_named = name != own && (given(name) || says(statement, name));
-            is_named || self.uses_table_name && name.contains(&own)
+            is_named || name.contains(&own) && self.may_compute_name(&name.replacen(&own, "_", 1))
         });
-        near.retain(|relation| relation.oid != self.trigger_table.oid);
+
+        // Partitions have similar names too. A row that is routed to one keeps its masks.
+        let Relation { oid, parents, .. } = self.trigger_table;
+        near.retain(|relation| {
+            relation.oid != *oid
+                && !relation.parents.iter().any(|it| it == oid || parents.contains(it))
+        });
 
         match near.is_empty() {
             true => self.relations_matching(|name| name != own && says(self.tokens, name)),
             false => near,
         }
+    }
+
+    /// Returns true if the trigger uses the name of its table, and its code has the words of `rest`, such as `_history`.
+    /// A word with a digit can be a computed date.
+    fn may_compute_name(&self, rest: &str) -> bool {
+        let trigger_text = self.trigger_text.to_lowercase();
+        let uses_table_name =
+            ["tg_table_name", "tg_relname", "tg_relid"].iter().any(|it| trigger_text.contains(it));
+
+        let code = format!(
+            "{trigger_text} {} {}",
+            self.tokens.join(" "),
+            self.arguments.join(" ").to_lowercase()
+        );
+        let is_separator = |c: char| !c.is_alphanumeric();
+        let mut words = rest
+            .split(is_separator)
+            .filter(|word| !word.is_empty() && !word.contains(char::is_numeric));
+        uses_table_name && words.all(|word| code.split(is_separator).any(|it| it == word))
     }
 
     /// Adds to `writes` the columns that an INSERT in a trigger function fills, each with the

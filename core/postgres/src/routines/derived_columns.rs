@@ -135,7 +135,7 @@ fn add_trigger_sources(
     // A trigger can store values in any table, and in the new row of its own.
     let arguments = hook.arguments.as_slice();
     let reads = TriggerReads::new(index, relation, &tokens, arguments);
-    let scan = TriggerBodyScan::new(catalog, relation, arguments, &tokens);
+    let scan = TriggerBodyScan::new(catalog, relation, arguments, text, &tokens);
     let mut copies = BTreeSet::new();
     for write in scan.written_columns(index) {
         add_written_column_sources(&write, &reads, &mut copies);

@@ -479,7 +479,8 @@ fn guess_writes_from_words(
         tokens.extend(body_tokens::split_words(statement));
         tokens.push(";".to_owned());
     }
-    let code = audit_triggers::TriggerBodyScan::new(catalog, trigger_table, arguments, &tokens);
+    let code =
+        audit_triggers::TriggerBodyScan::new(catalog, trigger_table, arguments, text, &tokens);
 
     let writes = code.written_columns(&CodeIndex::new(catalog));
     let columns = writes.into_iter().flat_map(|stored| stored.columns);

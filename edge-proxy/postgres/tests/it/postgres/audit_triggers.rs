@@ -225,7 +225,7 @@ fn copies_through_views_partitions_and_returned_rows_are_detected() {
         CREATE VIEW inner_copy AS SELECT v AS w FROM copy;
         CREATE VIEW outer_copy AS SELECT w FROM inner_copy;
         CREATE FUNCTION remember(r people) RETURNS void LANGUAGE sql AS 'INSERT INTO copy (v) VALUES (r.ssn)';
-        CREATE SCHEMA audit; CREATE TABLE audit.people (snapshot text);
+        CREATE SCHEMA audit; CREATE TABLE audit.people (snapshot text); CREATE TABLE people_stats (day text);
         CREATE FUNCTION log_to(t text, x text) RETURNS void LANGUAGE plpgsql AS $$
           BEGIN EXECUTE format('INSERT INTO audit.%I VALUES ($1)', t) USING x; END $$;
         CREATE FUNCTION filled(r copy) RETURNS copy LANGUAGE sql AS 'SELECT r.id, r.k, ssn FROM people';";
@@ -267,8 +267,9 @@ fn copies_through_views_partitions_and_returned_rows_are_detected() {
         "DECLARE h text := 'audit.' || TG_RELID::regclass; BEGIN EXECUTE format('INSERT INTO %s VALUES ($1)', h) USING NEW.ssn; END",
         "PERFORM log_to(TG_TABLE_NAME, NEW.ssn)",
     ] {
-        assert!(
-            find_copies(("AFTER UPDATE ON people", body)).contains("people.snapshot"),
+        assert_eq!(
+            Vec::from_iter(find_copies(("AFTER UPDATE ON people", body))),
+            ["people.snapshot"],
             "{body}"
         );
     }
