@@ -126,3 +126,13 @@ def test_a_copy_keeps_its_tag_when_its_source_is_emptied(new_dev):
     dev.direct("TRUNCATE staff; ALTER TABLE staff DROP floor")
     until("the empty table to lose its tag", lambda: classification(dev, "public.staff.n") == "harmless", interval=0.3)
     assert outcome(dev, "SELECT n, m FROM history WHERE id = 1") == "|3"
+
+
+def test_new_columns_and_tables_of_another_kind_stay_readable(dev):
+    dev.direct("""CREATE TABLE model AS SELECT n AS id, 50000 + n AS salary, 3 AS floor FROM generate_series(1, 200) n;
+                  CREATE TABLE authors AS SELECT id, full_name AS name FROM customers""")
+    until("the report", lambda: classification(dev, "public.authors.name") == "pii.name", interval=0.3)
+
+    dev.direct("""CREATE TABLE rebuilt AS SELECT id, floor, id * 2 AS tasks FROM model; DROP TABLE model; ALTER TABLE rebuilt RENAME TO model;
+                  CREATE TABLE authors_types AS SELECT n AS id, (ARRAY['retail', 'wholesale'])[n % 2 + 1] AS name FROM generate_series(1, 200) n""")
+    until("both to be readable", lambda: outcome(dev, "SELECT tasks, name FROM model JOIN authors_types USING (id) WHERE id = 1") == "2|wholesale")

@@ -105,8 +105,11 @@ pub fn guess_successors(before: &Catalog, now: &Catalog, ids: ObjectIds) -> Vec<
             let is_replaced = has_same_name(other, table) || is_dropped && is_alike(other, table);
             if is_replaced {
                 add(other, namesakes(other, table));
-                add(other, renamed_columns(other, table));
-            } else if has_related_name(other, table) && has_same_column_names(other, table) {
+                // With stable IDs, this table was built anew, and its other columns are probably new too.
+                let mut renamed = renamed_columns(other, table);
+                renamed.retain(|it| ids == ObjectIds::ByName || it.2 == Succession::Renamed);
+                add(other, renamed);
+            } else if has_related_name(other, table) && has_same_columns(other, table) {
                 add(other, namesakes(other, table));
             }
         }
@@ -131,14 +134,19 @@ fn has_related_name(one: &Relation, other: &Relation) -> bool {
     one.name.contains(&other.name) || other.name.contains(&one.name)
 }
 
-fn has_same_column_names(one: &Relation, other: &Relation) -> bool {
+/// Returns false for the columns that most tables have.
+fn is_telling(column: &&Column) -> bool {
+    !matches!(column.name.as_str(), "id" | "name") && !column.name.ends_with("_at")
+}
+
+fn has_same_columns(one: &Relation, other: &Relation) -> bool {
     one.columns.len() == other.columns.len()
+        && one.columns.iter().any(|it| is_telling(&it))
         && one.columns.iter().all(|it| other.column(&it.name).is_some())
 }
 
 /// Returns true if two tables share half of their columns, apart from those that most tables have.
 fn is_alike(one: &Relation, other: &Relation) -> bool {
-    let is_telling = |column: &&Column| column.name != "id" && !column.name.ends_with("_at");
     let [one_count, other_count] =
         [one, other].map(|it| it.columns.iter().filter(is_telling).count());
 
@@ -196,7 +204,10 @@ fn renamed_columns<'r>(before: &'r Relation, now: &'r Relation) -> Vec<ColumnPai
 
     let mut pairs = Vec::new();
     for old in gone {
-        pairs.extend(added.iter().map(|new| (old, *new, Succession::PerhapsRenamed)));
+        let is_type_unknown = old.type_name.is_empty();
+        let similar =
+            added.iter().filter(|new| is_type_unknown || new.type_category == old.type_category);
+        pairs.extend(similar.map(|new| (old, *new, Succession::PerhapsRenamed)));
     }
     pairs
 }
