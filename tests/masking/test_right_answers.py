@@ -204,10 +204,17 @@ def test_a_copied_mask_does_not_replace_the_real_value(dev):
     restore = "UPDATE payroll p SET salary = k.salary FROM (TABLE payroll) k WHERE k.id = p.id AND p.id = 1"
     for sql in (restore, "UPDATE payroll SET (floor, salary) = (4, (SELECT salary FROM payroll WHERE id = 2)) WHERE id = 1",
                 "WITH moved AS (DELETE FROM payroll WHERE id = 1 RETURNING *) INSERT INTO payroll TABLE moved",
+                "WITH moved AS (DELETE FROM payroll WHERE id = 1 RETURNING *) INSERT INTO payroll SELECT (moved).* FROM moved",
+                "INSERT INTO payroll (id, floor) SELECT id + 100, salary FROM payroll WHERE id = 1",
                 "CREATE TEMP TABLE kept AS TABLE payroll; DELETE FROM payroll WHERE id = 1; INSERT INTO payroll SELECT * FROM kept WHERE id = 1"):
         assert "would store its mask" in outcome(dev, sql, "DEVELOPER"), sql
     assert outcome(dev, "UPDATE payroll SET (floor, salary) = (4, salary) WHERE id = 1", "DEVELOPER") == "UPDATE 1"
     assert dev.direct("SELECT salary FROM payroll WHERE id = 1") == "50001"
+
+    # An empty staging table has no masks.
+    for empty in "LIMIT 0", "WHERE false", "WHERE 1 = 0":
+        staged = f"CREATE TEMP TABLE staged AS SELECT * FROM payroll {empty}; INSERT INTO staged VALUES (1, 7); SELECT sum(salary) FROM staged"
+        assert outcome(dev, staged, "DEVELOPER").endswith("\n7"), empty
 
     # Negative control: without the refusal, the value is lost.
     use_policy(dev, HASHED_EMAILS + COMPUTES_ON_MASKS)
@@ -219,7 +226,9 @@ def test_a_copied_mask_does_not_replace_the_real_value(dev):
 
 
 def test_a_ranking_by_a_redacted_date_is_an_error_even_if_it_shows_the_mask(dev):
-    assert "sorting by it" in outcome(dev, "SELECT * FROM customers ORDER BY birth_date LIMIT 1")
+    by_age = "SELECT * FROM customers ORDER BY birth_date"
+    for sql in f"{by_age} LIMIT 1", f"SELECT * FROM ({by_age}) c LIMIT 1", f"SELECT id FROM ({by_age}) c":
+        assert "sorting by it" in outcome(dev, sql), sql
     for column in "email", "ssn":
         assert "ERROR" not in outcome(dev, f"SELECT * FROM customers ORDER BY {column} LIMIT 3 OFFSET 3")
 

@@ -83,7 +83,7 @@ def test_a_grant_on_all_databases_waits_for_an_administrator(dev):
 
 
 def test_a_dbas_plans_have_estimates_and_do_not_depend_on_masked_values(dev):
-    queries = ["SELECT * FROM people WHERE id = 1", "SELECT ssn FROM people WHERE city_id = 2 ORDER BY email", "SELECT id FROM people WHERE birth_date IS NULL",
+    queries = ["SELECT * FROM people WHERE id = 1", "SELECT ssn, email FROM people WHERE city_id = 2 ORDER BY email", "SELECT id FROM people WHERE birth_date IS NULL",
                "SELECT p.ssn, v.page FROM people p JOIN visits v ON v.person_id = p.id WHERE p.id = 8", "SELECT id FROM people WHERE tier = 'gold'",
                f"SELECT id FROM people WHERE email = {EMAIL}", "SELECT (SELECT salary FROM people WHERE id = 1) FROM cities", "SELECT id FROM badges"]
 

@@ -309,7 +309,7 @@ impl StatementMasker<'_, '_> {
         used: &UsedTable<'_>,
         search: &mut ComputationSearch,
     ) -> bool {
-        let StatementAnalyzer { scan, facts, .. } = self.analyzer;
+        let StatementAnalyzer { tokens, scan, facts, .. } = self.analyzer;
         let place = scan.place(at);
         let comparisons = &search.comparisons;
 
@@ -332,8 +332,9 @@ impl StatementMasker<'_, '_> {
 
         // A write would store the mask as data, and MySQL's protocol cannot warn the client of
         // that. A copy in a temporary table or a variable would not be followed.
+        let is_temporary = (0..scan.start).any(|at| tokens.keyword(at) == "temporary");
         let is_stored = scan.change.is_some()
-            || facts.kinds.contains(&StatementKind::Create)
+            || facts.kinds.contains(&StatementKind::Create) && is_temporary
             || facts.kinds.contains(&StatementKind::Set)
             || comparisons.fills_variable;
         if is_stored {

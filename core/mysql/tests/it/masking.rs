@@ -68,6 +68,7 @@ fn a_constant_mask_may_only_be_selected_and_ordered() {
         ("SELECT id FROM people ORDER BY ssn", true),
         ("SELECT count(*) FROM (SELECT id FROM people ORDER BY ssn) p", false),
         ("CREATE TEMPORARY TABLE kept AS SELECT * FROM people", true),
+        ("CREATE TABLE kept AS SELECT * FROM people", false),
         ("SELECT ssn INTO @kept FROM people WHERE id = 1", true),
         ("SET @kept = (SELECT ssn FROM people WHERE id = 1)", true),
         ("SELECT count(ssn) FROM people", true),

@@ -190,13 +190,13 @@ fn trace_uses<'a>(pass: &mut LineagePass<'a>, tree: &'a pb::ParseResult) -> Trac
     TracedUses { computed: computed_columns, hidden_keys, stored }
 }
 
-/// Returns true if storing the mask of `source` in the masked column `target` would pass for moving or restoring real
+/// Returns true if storing the mask of `source` in the column `target` would pass for moving or restoring real
 /// values. A pseudonym may go into another column.
 fn loses_data(lookup: MaskLookup<'_>, source: SourceColumn, target: SourceColumn) -> bool {
     let Some((_, _, mask)) = lookup.find(source) else { return false };
     let is_placeholder =
         mask_expressions::is_constant(&mask) || matches!(mask.kind, MaskKind::HarmlessKeys { .. });
-    source == target || is_placeholder && lookup.find(target).is_some()
+    is_placeholder || source == target
 }
 
 /// Adds `part` to `sum`, without the sources for which `is_exact` holds if `part` is a plain column.

@@ -251,7 +251,7 @@ impl<'a> LineagePass<'a> {
         let columns = columns.unwrap_or_default();
 
         if let Some(target) = target {
-            self.copies.note_filled_table(target, &columns);
+            self.copies.note_filled_table(target, select, &columns);
         }
         self.lineage.outputs = columns.into_iter().map(|column| column.value).collect();
     }
@@ -323,9 +323,7 @@ impl<'a> LineagePass<'a> {
         for item in &select.from_clause {
             self.trace_from_item(item, &mut scope);
         }
-        if ordering::takes_first_rows_of_source(select) {
-            self.choosing_keys.append(&mut self.subquery_keys);
-        }
+        ordering::note_inherited_keys(self, select);
 
         let columns = if select.values_lists.is_empty() {
             self.trace_select_list(&select.target_list, &scope)

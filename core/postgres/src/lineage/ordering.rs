@@ -5,10 +5,11 @@
 
 use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::MaskKind;
-use writ_model::lineage::IndirectUse;
+use writ_model::lineage::{IndirectUse, SourceColumn};
 use writ_model::mask::ColumnMask;
 
 use super::helpers::is_column;
+use super::mask_lookup::MaskLookup;
 use super::periods::period_of;
 use super::{LineageAccumulator, LineagePass, LineageScope};
 use crate::mask_sql::mask_expressions::is_constant;
@@ -34,8 +35,8 @@ pub(super) fn note_choosing_keys(
 
     let mut keys = Vec::new();
     for (_, source) in pass.lineage.uses.iter().skip(first_use).filter(|it| it.0 == usage) {
-        let Some((_, column, mask)) = pass.mask_lookup().find(*source) else { continue };
-        if chooses_rows && is_constant(&mask) && matches!(column.type_category, 'N' | 'D') {
+        let Some((_, _, mask)) = pass.mask_lookup().find(*source) else { continue };
+        if chooses_rows && makes_ranking(pass.mask_lookup(), *source) {
             pass.ranking_keys.insert(*source);
         }
         if loses_order(&mask) || matches!(mask.kind, MaskKind::Hash { .. }) {
@@ -51,8 +52,31 @@ pub(super) fn note_choosing_keys(
     }
 }
 
-/// Returns true if `select` only takes the first rows of a view or subquery, whose order then chooses them.
-pub(super) fn takes_first_rows_of_source(select: &pb::SelectStmt) -> bool {
+/// Notes the masks that have sorted the one source of `select`, if it keeps that order and the client depends on it. Without
+/// a LIMIT, only a ranking matters.
+pub(super) fn note_inherited_keys(pass: &mut LineagePass<'_>, select: &pb::SelectStmt) {
+    if pass.subquery_keys.is_empty() || !keeps_order_of_source(select) {
+        return;
+    }
+
+    let lookup = pass.mask_lookup();
+    let ranking_keys = pass.subquery_keys.iter().filter(|key| makes_ranking(lookup, **key));
+    if has_limit(select) {
+        pass.ranking_keys.extend(ranking_keys);
+        pass.choosing_keys.append(&mut pass.subquery_keys);
+    } else if pass.depth == 1 {
+        pass.choosing_keys.extend(ranking_keys);
+    }
+}
+
+/// Returns true for a redacted number or date.
+fn makes_ranking(lookup: MaskLookup<'_>, key: SourceColumn) -> bool {
+    let Some((_, column, mask)) = lookup.find(key) else { return false };
+    is_constant(&mask) && matches!(column.type_category, 'N' | 'D')
+}
+
+/// Returns true if `select` only passes on the rows of a view or subquery, in their order.
+fn keeps_order_of_source(select: &pb::SelectStmt) -> bool {
     let has_one_source = match select.from_clause.as_slice() {
         [source] => !matches!(source.node, Some(NodeEnum::JoinExpr(_))),
         _ => false,
@@ -63,7 +87,7 @@ pub(super) fn takes_first_rows_of_source(select: &pb::SelectStmt) -> bool {
     });
     let keeps_order = select.sort_clause.is_empty() && select.group_clause.is_empty();
 
-    has_limit(select) && has_one_source && has_only_columns && keeps_order
+    has_one_source && has_only_columns && keeps_order
 }
 
 fn has_limit(select: &pb::SelectStmt) -> bool {

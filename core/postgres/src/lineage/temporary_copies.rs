@@ -3,6 +3,7 @@
 //! A statement is noted before it runs, and can fail or be rolled back. A column therefore counts as a copy from the
 //! statement that stores a mask in it until a new table takes its table's name.
 
+use pg_query::protobuf::a_const::Val;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::lineage::Derivation;
 
@@ -11,6 +12,7 @@ use super::mask_lookup::MaskLookup;
 use super::{LineageAccumulator, TracedColumn};
 use crate::names::search_path::{NameContext, ResolvedRelation, TEMP_SCHEMA_ALIAS};
 use crate::names::temporary_copies::TemporaryCopies;
+use crate::syntax_tree::parse;
 
 /// The temporary tables after the statements of a query string so far. It notes nothing in a pass without masks.
 pub(super) struct CopyTracker<'a> {
@@ -73,9 +75,14 @@ impl CopyTracker<'_> {
         self.set_columns(&table.relname, columns);
     }
 
-    /// Notes the table that `CREATE TABLE AS` or `SELECT INTO` fills with `columns`.
-    pub(super) fn note_filled_table(&mut self, target: &pb::IntoClause, columns: &[TracedColumn]) {
-        let stored = match target.skip_data {
+    /// Notes the table that `CREATE TABLE AS` or `SELECT INTO` fills with the `columns` of `query`.
+    pub(super) fn note_filled_table(
+        &mut self,
+        target: &pb::IntoClause,
+        query: &pb::SelectStmt,
+        columns: &[TracedColumn],
+    ) {
+        let stored = match target.skip_data || copies_only_definition(query) {
             true => columns.iter().map(|it| empty_column(&it.name)).collect(),
             false => columns.to_vec(),
         };
@@ -163,6 +170,28 @@ impl CopyTracker<'_> {
         if !columns.is_empty() || self.tables.columns_of(table).is_some() {
             self.tables.insert(table, columns, &self.names.temp_relations);
         }
+    }
+}
+
+/// Returns true for `LIMIT 0`, `WHERE false` and `WHERE 1 = 0`, with which clients make an empty staging table.
+fn copies_only_definition(query: &pb::SelectStmt) -> bool {
+    let is_false = match query.where_clause.as_deref().and_then(|it| it.node.as_ref()) {
+        Some(NodeEnum::AConst(constant)) => {
+            matches!(&constant.val, Some(Val::Boolval(it)) if !it.boolval)
+        }
+        Some(NodeEnum::AExpr(test)) if parse::strings(&test.name) == ["="] => {
+            let operands = integer(test.lexpr.as_deref()).zip(integer(test.rexpr.as_deref()));
+            operands.is_some_and(|(left, right)| left != right)
+        }
+        _ => false,
+    };
+    is_false || integer(query.limit_count.as_deref()) == Some(0)
+}
+
+fn integer(node: Option<&Node>) -> Option<i32> {
+    match node?.node.as_ref()? {
+        NodeEnum::AConst(pb::AConst { val: Some(Val::Ival(number)), .. }) => Some(number.ival),
+        _ => None,
     }
 }
 

@@ -104,7 +104,8 @@ impl<'a> LineagePass<'a> {
         for clause in &merge.merge_when_clauses {
             let Some(NodeEnum::MergeWhenClause(when)) = &clause.node else { continue };
             self.trace_indirect_use(IndirectUse::Filter, when.condition.as_deref(), scope);
-            if self.masks.is_none() {
+            let has_masks = self.masks.is_some();
+            if !has_masks {
                 continue;
             }
 
@@ -122,7 +123,12 @@ impl<'a> LineagePass<'a> {
                 });
             }
             self.copies.note_insert(target.name, &when.target_list, &values);
-            self.lineage.assignments.extend(inserted_values(target, &when.target_list, values));
+            self.lineage.assignments.extend(inserted_values(
+                target,
+                &when.target_list,
+                &values,
+                has_masks,
+            ));
         }
     }
 
@@ -149,7 +155,13 @@ impl<'a> LineagePass<'a> {
         }
 
         self.copies.note_insert(target.name, &insert.cols, &source_columns);
-        self.lineage.assignments.extend(inserted_values(target, &insert.cols, source_columns));
+        let has_masks = self.masks.is_some();
+        self.lineage.assignments.extend(inserted_values(
+            target,
+            &insert.cols,
+            &source_columns,
+            has_masks,
+        ));
 
         // ON CONFLICT can refer to the proposed row as `excluded`, whose columns are not followed.
         if let Some(conflict) = &insert.on_conflict_clause {
@@ -203,7 +215,8 @@ fn source_column(table: &Relation, name: &str) -> Option<SourceColumn> {
 fn inserted_values(
     target: WrittenRelation<'_>,
     listed: &[Node],
-    values: Vec<TracedColumn>,
+    values: &[TracedColumn],
+    has_masks: bool,
 ) -> Vec<(SourceColumn, ValueLineage)> {
     let Some(table) = target.table else { return Vec::new() };
     let mut names = assigned_columns(listed);
@@ -211,8 +224,18 @@ fn inserted_values(
         names = table.columns.iter().map(|column| column.name.clone()).collect();
     }
 
-    let pairs = names.iter().zip(values);
-    pairs.filter_map(|(name, it)| Some((source_column(table, name)?, it.value))).collect()
+    let mut pairs: Vec<_> = names.iter().zip(values).collect();
+
+    // An expanded row, such as `(t).*`, counts as one value. It can fill any column.
+    if has_masks && values.len() < names.len() {
+        for row in values.iter().filter(|it| it.value.sources.len() > 1) {
+            pairs.extend(names.iter().map(|name| (name, row)));
+        }
+    }
+    pairs
+        .into_iter()
+        .filter_map(|(name, it)| Some((source_column(table, name)?, it.value.clone())))
+        .collect()
 }
 
 /// Returns the value of an assignment. With `is_exact`, that of `(a, b) = (x, y)` is only its own field of the row.

@@ -235,6 +235,7 @@ impl StatementEvaluator {
         !decision.facts.settings.contains(writ_postgres::LOCK_TIMEOUT)
             && decision.facts.opaque.is_empty()
             && decision.masking.computed_on.is_none()
+            && decision.masking.temporary_copies.is_none()
             && !self.inputs.state().policies.needs_row_estimates()
     }
 
