@@ -7,11 +7,12 @@ import pytest
 
 from agents.delegation import Delegation, from_lake
 from console.browsing import open_console, shows
-from testkit.dev import pgbench, until
+from testkit.dev import COMPUTES_ON_MASKS, pgbench, until
 
 from .helpers import approve, create, deny, refusal, show
 
-POLICY = """
+# Without the first rule, storing a mask is refused before anybody is asked.
+POLICY = COMPUTES_ON_MASKS + """
 @id("test.hold-deletes") @approvers("dba") @expires("5m")
 forbid (principal, action == Action::"WithoutApproval", resource) when { context.kinds.contains("delete") };
 
