@@ -148,8 +148,9 @@ def test_one_client_that_gives_up_leaves_the_others_waiting(dev):
     for connection in pool.connections:
         connection.cancel()
     assert pool.results() == [(0, "57014")] * 2
-    ended = json.loads(dev.writ("approvals", "show", request["id"], "--json", token="DBA1").stdout)
-    assert ended["status"] == "cancelled", ended
+    # The edge answers its client before it tells the control plane.
+    until("the request to be cancelled",
+          lambda: json.loads(dev.writ("approvals", "show", request["id"], "--json", token="DBA1").stdout)["status"] == "cancelled")
 
 
 @pytest.mark.alone
