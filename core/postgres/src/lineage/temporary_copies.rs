@@ -38,6 +38,7 @@ impl CopyTracker<'_> {
                 let columns = create.table_elts.iter().flat_map(|it| self.defined_columns(it));
                 self.note_new_table(create.relation.as_ref(), columns.collect());
             }
+            NodeEnum::AlterTableStmt(alter) => self.note_changed_columns(alter),
             NodeEnum::RenameStmt(rename) => self.note_rename(rename),
             NodeEnum::DropStmt(_) | NodeEnum::DiscardStmt(_) => self.has_dropped = true,
             _ => {}
@@ -58,6 +59,27 @@ impl CopyTracker<'_> {
             }
             _ => Vec::new(),
         }
+    }
+
+    /// Notes added and dropped columns, on which an insert by position depends.
+    fn note_changed_columns(&mut self, alter: &pb::AlterTableStmt) {
+        let Some(table) = alter.relation.as_ref().filter(|it| self.may_be_temporary(it)) else {
+            return;
+        };
+        let Some(mut columns) = self.tables.columns_of(&table.relname).cloned() else { return };
+
+        for command in &alter.cmds {
+            let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { continue };
+            if command.subtype() == pb::AlterTableType::AtDropColumn {
+                columns.retain(|column| column.name != command.name);
+            }
+            if command.subtype() == pb::AlterTableType::AtAddColumn {
+                let mut added = command.def.iter().flat_map(|it| self.defined_columns(it));
+                let new = added.find(|new| columns.iter().all(|column| column.name != new.name));
+                columns.extend(new);
+            }
+        }
+        self.set_columns(&table.relname, columns);
     }
 
     fn note_rename(&mut self, rename: &pb::RenameStmt) {
@@ -102,15 +124,16 @@ impl CopyTracker<'_> {
         }
     }
 
-    /// Notes the `values` that are inserted into the `listed` columns of `table`, or else into its first ones.
+    /// Notes the `values` that are inserted into the `listed` columns of `table`, or else into its first ones. If the table
+    /// is temporary, returns the values under the names of their columns.
     pub(super) fn note_insert(
         &mut self,
         table: &pb::RangeVar,
         listed: &[Node],
         values: &[TracedColumn],
-    ) {
+    ) -> Option<Vec<TracedColumn>> {
         if !self.may_be_temporary(table) {
-            return;
+            return None;
         }
 
         // Without a list, an unknown column probably has the name of its value.
@@ -123,7 +146,8 @@ impl CopyTracker<'_> {
                 column.name.clone_from(&known.name);
             }
         }
-        self.note_stored_values(table, stored);
+        self.note_stored_values(table, stored.clone());
+        Some(stored)
     }
 
     /// Notes that a write stores values in the columns with the names of `stored`, if its `table` is temporary.

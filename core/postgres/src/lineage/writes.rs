@@ -154,7 +154,7 @@ impl<'a> LineagePass<'a> {
             scope.ctes = source_scope.ctes;
         }
 
-        self.copies.note_insert(target.name, &insert.cols, &source_columns);
+        let proposed_row = self.copies.note_insert(target.name, &insert.cols, &source_columns);
         let has_masks = self.masks.is_some();
         self.lineage.assignments.extend(inserted_values(
             target,
@@ -163,12 +163,12 @@ impl<'a> LineagePass<'a> {
             has_masks,
         ));
 
-        // ON CONFLICT can refer to the proposed row as `excluded`, whose columns are not followed.
+        // ON CONFLICT can refer to the proposed row as `excluded`, whose columns are followed only for a temporary table.
         if let Some(conflict) = &insert.on_conflict_clause {
             scope.items.push(LineageFromItem {
                 alias: "excluded",
                 renames: &[],
-                columns: FromItemColumns::Any,
+                columns: proposed_row.map_or(FromItemColumns::Any, FromItemColumns::Derived),
                 unqualified: false,
             });
             self.trace_set_list(target, &conflict.target_list, scope);
