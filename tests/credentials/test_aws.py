@@ -146,6 +146,11 @@ def test_roles_need_a_secret_of_their_own_if_the_main_password_changes(dev, aws)
     with pytest.raises(AssertionError, match="--role-secret-file"):
         DatabaseEntry(dev, password_from=main.source, no_roles=False)
 
+    aws.secrets.create_secret(Name="writ/short", SecretString='{"password": "guessable"}')
+    shop = DatabaseEntry(dev, password_from=main.source, no_roles=False, role_secret_from="aws-secret:writ/short")
+    refused = dev.writ("databases", "harden", shop.name, "--apply", token="ADMIN", check=False)
+    assert refused.returncode and "fewer than 16 characters" in refused.stderr
+
     aws.secrets.create_secret(Name="writ/roles", SecretString='{"password": "only for the roles"}')
     shop = DatabaseEntry(dev, password_from=main.source, no_roles=False, role_secret_from="aws-secret:writ/roles")
     assert shop.query(who="ANALYST") == f"{shop.name}_restricted"

@@ -79,6 +79,7 @@ impl RoleTarget<'_> {
     pub(crate) async fn ask(&self, request: &RoleRequest) -> Result<RoleReport> {
         match ask_edge(self.settings, self.database, self.edge, request).await? {
             Err(RoleSetupError::NotPermitted(reason)) => Err(self.offer_choices(&reason)),
+            Err(RoleSetupError::Standby) => Err(self.refer_to_primary()),
             answer => Ok(answer?),
         }
     }
@@ -101,6 +102,14 @@ impl RoleTarget<'_> {
                 Vec::new()
             }
         }
+    }
+
+    fn refer_to_primary(&self) -> Failure {
+        let database = self.database;
+        print_note(&format!(
+            "Have a DBA run this SQL on the primary: writ databases harden {database} > roles.sql"
+        ));
+        Failure::other(format!("the roles were not set up: {}", RoleSetupError::Standby))
     }
 
     fn offer_choices(&self, reason: &str) -> Failure {
@@ -151,6 +160,9 @@ async fn change_entry(
 
     let plan = target.ask(&RoleRequest { action: RoleAction::Plan, ..request.clone() }).await?;
     let must_create = has_new_settings || plan.roles.iter().any(|role| !role.exists);
+    if must_create && plan.is_standby {
+        return Err(target.refer_to_primary());
+    }
     if must_create && !plan.may_create_roles {
         let login = request.administrator.as_ref().map_or(&entry.username, |it| &it.username);
         return Err(target.offer_choices(&format!("{login} may not create roles")));
@@ -236,20 +248,20 @@ pub(crate) async fn set_up_new_roles(
     let target = RoleTarget { settings, database, edge: None };
     let request = RoleRequest { administrator, ..RoleRequest::new(RoleAction::Apply) };
 
-    let report = match target.ask(&request).await {
-        Ok(report) => report,
-        Err(failure) => {
-            // Whoever creates the roles should know what fails under them.
-            if shown.is_empty()
-                && let Ok(report) = target.ask(&RoleRequest::new(RoleAction::Check)).await
-            {
-                print_obstacles(database, &report);
-            }
-            return Err(Failure::other(format!(
-                "{failure}. Until then, {database} refuses sessions that have masks"
-            )));
-        }
-    };
+    // Whoever creates the roles should first know what fails under them.
+    let mut shown = shown.to_vec();
+    if shown.is_empty()
+        && let Ok(report) = target.ask(&RoleRequest::new(RoleAction::Check)).await
+    {
+        print_obstacles(database, &report);
+        shown = report.obstacles;
+    }
+
+    let report = target.ask(&request).await.map_err(|failure| {
+        Failure::other(format!(
+            "{failure}. Until then, {database} refuses sessions that have masks"
+        ))
+    })?;
     if report.obstacles != shown {
         print_obstacles(database, &report);
     }

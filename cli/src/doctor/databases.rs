@@ -138,7 +138,10 @@ async fn check_roles(
 }
 
 fn describe_problems(database: &str, problems: &[RoleProblem]) -> String {
-    let describe = |it: &RoleProblem| format!("{}, {}: {}", it.role, it.object, it.description);
+    let describe = |it: &RoleProblem| match it.role == it.object {
+        true => format!("{}: {}", it.role, it.description),
+        false => format!("{}, {}: {}", it.role, it.object, it.description),
+    };
     let descriptions: Vec<String> = problems.iter().map(describe).collect();
     format!("{database}: {}", abbreviate_list(&descriptions, "; "))
 }

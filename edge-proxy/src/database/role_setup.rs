@@ -103,6 +103,12 @@ pub(crate) async fn wait_for_role_setup(
             );
             ("does not exist, and the edge may not create it".to_owned(), hint)
         }
+        Ok(Ok(Err(RoleSetupError::Standby))) => {
+            let hint = format!(
+                "ask an administrator to run the SQL of `writ databases harden {database}` on the primary"
+            );
+            ("does not exist, and the edge may not create it on a standby".to_owned(), hint)
+        }
         Ok(Ok(Err(RoleSetupError::Failed(reason)))) => {
             tracing::warn!(database, role = role.name, reason, "could not set up a role");
             (format!("could not be set up: {reason}"), apply)
@@ -118,10 +124,13 @@ pub(crate) async fn wait_for_role_setup(
     Err(ClientRefusal::new(sqlstate::UPSTREAM_UNREACHABLE, reason, hint))
 }
 
+/// The shortest separate secret from which the roles' passwords are derived.
+const ROLE_SECRET_BYTES_MIN: usize = 16;
+
 /// The owned form of a [`PasswordSource`].
 enum Password {
     Stored,
-    Derived(String),
+    Derived { purpose: String, secret_bytes_min: usize },
     Given(Secret<String>),
 }
 
@@ -146,14 +155,19 @@ impl DatabaseLogin {
     pub(super) fn into_role(mut self, role: &str, username_suffix: &str) -> Self {
         let database = &mut self.database;
         database.username = format!("{role}{username_suffix}");
+
+        // The main password has more rights than the roles, so its length does not matter here.
+        let mut secret_bytes_min = 0;
         if let Some(secret) = role_settings(database).secret {
             database.credential = secret;
+            secret_bytes_min = ROLE_SECRET_BYTES_MIN;
         }
 
         // A server that learns one password learns nothing about another role's, or another server's.
         if database.credential != CredentialRef::None && !database.credential.issues_tokens() {
             let Database { host, port, .. } = database;
-            self.password = Password::Derived(format!("{host}\0{port}\0{role}"));
+            let purpose = format!("{host}\0{port}\0{role}");
+            self.password = Password::Derived { purpose, secret_bytes_min };
         }
         self
     }
@@ -167,7 +181,7 @@ impl DatabaseLogin {
 
     /// Makes a derived password depend on `purpose` too.
     pub(crate) fn with_password_purpose(mut self, purpose: &str) -> Self {
-        if let Password::Derived(purposes) = &mut self.password {
+        if let Password::Derived { purpose: purposes, .. } = &mut self.password {
             purposes.push('\0');
             purposes.push_str(purpose);
         }
@@ -176,13 +190,15 @@ impl DatabaseLogin {
 
     /// Returns true if the edge derives the login's password, and so must set it on the server.
     pub(crate) fn has_derived_password(&self) -> bool {
-        matches!(self.password, Password::Derived(_))
+        matches!(self.password, Password::Derived { .. })
     }
 
     pub(crate) fn target(&self) -> ConnectTarget<'_> {
         let password = match &self.password {
             Password::Stored => PasswordSource::Stored,
-            Password::Derived(purpose) => PasswordSource::Derived(purpose),
+            Password::Derived { purpose, secret_bytes_min } => {
+                PasswordSource::Derived { purpose, secret_bytes_min: *secret_bytes_min }
+            }
             Password::Given(password) => PasswordSource::Given(password),
         };
         ConnectTarget { database: &self.database, credentials: &self.credentials, password }

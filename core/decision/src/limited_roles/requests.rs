@@ -122,6 +122,8 @@ pub struct DerivedMask {
 pub struct RoleReport {
     /// True if the login that was used may create roles.
     pub may_create_roles: bool,
+    /// True if the server is a standby.
+    pub is_standby: bool,
     /// The roles that the database needs.
     pub roles: Vec<RoleStatus>,
     /// Their problems.
@@ -144,6 +146,8 @@ pub struct RoleReport {
 pub enum RoleSetupError {
     /// The database login lacks a privilege, and another might have it.
     NotPermitted(String),
+    /// The server is a standby, on which no login can create roles.
+    Standby,
     /// Anything else.
     Failed(String),
 }
@@ -157,7 +161,9 @@ impl RoleSetupError {
 
 impl std::fmt::Display for RoleSetupError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Self::NotPermitted(reason) | Self::Failed(reason)) = self;
-        f.write_str(reason)
+        f.write_str(match self {
+            Self::NotPermitted(reason) | Self::Failed(reason) => reason,
+            Self::Standby => "the server is a standby, so the roles must be created on its primary",
+        })
     }
 }

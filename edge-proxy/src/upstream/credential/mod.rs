@@ -139,8 +139,13 @@ impl CredentialSources {
 pub enum PasswordSource<'a> {
     /// The credential is the password.
     Stored,
-    /// The credential is the secret from which the password for this purpose is derived.
-    Derived(&'a str),
+    /// The credential is the secret from which the password is derived.
+    Derived {
+        /// The server and the role that the password is for.
+        purpose: &'a str,
+        /// The length below which the secret is refused.
+        secret_bytes_min: usize,
+    },
     /// The credential is not used.
     Given(&'a Secret<String>),
 }
@@ -342,8 +347,15 @@ async fn read_stored_credential(
     check_target_on_allow_list(target)?;
     match target.password {
         PasswordSource::Stored => read_from_source(target, bypass_cache).await,
-        PasswordSource::Derived(purpose) => {
+        PasswordSource::Derived { purpose, secret_bytes_min } => {
             let secret = read_from_source(target, bypass_cache).await?.password;
+            if secret.expose().len() < secret_bytes_min {
+                return Err(ConnectError::CredentialMissing {
+                    role: target.database.username.clone(),
+                    location: "the role secret".to_owned(),
+                    reason: format!("has fewer than {secret_bytes_min} characters"),
+                });
+            }
             Ok(StoredLogin::new(None, &derive_password(&secret, purpose)?))
         }
         PasswordSource::Given(password) => Ok(StoredLogin::new(None, password.expose())),

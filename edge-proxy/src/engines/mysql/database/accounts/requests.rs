@@ -240,7 +240,7 @@ impl MysqlDatabase {
                 }
                 Ok(None) => report
                     .problems
-                    .push(login_problem(role, "it is missing, or has another password")),
+                    .push(login_problem(role, "it is missing, or has another password, which `harden --apply --take-over` resets")),
                 Err(error) => report.problems.push(login_problem(role, &error.to_string())),
             }
         }

@@ -61,8 +61,11 @@ impl RoleManager for PostgresDatabase {
         let mut setup = RoleSetup::read(self, request.administrator.as_ref()).await?;
         let needed = self.roles_to_set_up(&setup, &request).await?;
         let roles: Vec<&LimitedRole> = needed.iter().map(|it| &it.role).collect();
-        let mut report =
-            RoleReport { may_create_roles: setup.server.may_create_roles, ..RoleReport::default() };
+        let mut report = RoleReport {
+            may_create_roles: setup.server.may_create_roles,
+            is_standby: setup.server.is_standby,
+            ..RoleReport::default()
+        };
 
         // Planning can take long, so it does not hold the lock that sessions wait for.
         let mut base_roles = Vec::new();

@@ -67,13 +67,11 @@ impl<'a> RoleSetup<'a> {
 
     /// Returns the error for a creator that may not create roles.
     pub(super) fn not_permitted_error(&self) -> RoleSetupError {
+        if self.server.is_standby {
+            return RoleSetupError::Standby;
+        }
         let creator = &self.creator.target().database.username;
-        RoleSetupError::NotPermitted(match self.server.is_standby {
-            true => {
-                "the server is a standby, so the roles must be created on its primary".to_owned()
-            }
-            false => format!("{creator} may not create roles"),
-        })
+        RoleSetupError::NotPermitted(format!("{creator} may not create roles"))
     }
 
     /// Returns the statements that create these roles, or reset their settings and passwords.
