@@ -218,6 +218,14 @@ def test_one_key_of_a_masked_document_can_be_changed(dev):
     assert "gold" in returned and "Smith" not in returned and "beta" not in returned
     assert json.loads(dev.direct("SELECT body FROM replies WHERE id = 201")) == {**before, "beta": True, "buyer": {"tier": "gold", "last_name": "Smith"}}
 
+    # In one row, harmless keys hold more than the mask shows.
+    dev.direct("""UPDATE replies SET body = body || '{"risk": {"ssn": "1"}, "tags": ["web", {"ssn": "2"}]}' WHERE id = 201""")
+    for assignment in "body['risk'] = '1'", """body['tags'] = '["web"]'""", "body['tags'][1] = '1'":
+        assert "lacks its masked keys" in outcome(dev, f"UPDATE replies SET {assignment} WHERE id = 201", "DEVELOPER"), assignment
+    for assignment in "body['risk'] = 'null'", "body['risk'] = '1'", """body['tags'][0] = '"retry"'""":
+        assert dev.psql("DEVELOPER", f"UPDATE replies SET {assignment} WHERE id = 201") == "UPDATE 1"
+    dev.direct(f"UPDATE replies SET body = $${json.dumps(before)}$$ WHERE id = 201")
+
     assert "an index from 0" in outcome(dev, "UPDATE replies SET body['buyer'][-3] = '1' WHERE id = 201", "DEVELOPER")
 
     # The role cannot read this document.

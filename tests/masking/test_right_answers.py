@@ -171,6 +171,10 @@ def test_a_hash_is_not_compared_with_real_values_in_a_temporary_table_or_a_list(
     "ALTER TABLE first RENAME TO kept",
     "CREATE TEMP TABLE first (a, b, c) AS SELECT id, email, birth_date FROM customers; "
     "CREATE TEMP TABLE kept (birth_date date, email text, id int); INSERT INTO kept (id, email, birth_date) TABLE first",
+    "CREATE TEMP TABLE kept (id int, n int, email text); ALTER TABLE kept DROP n, ADD birth_date date; "
+    "INSERT INTO kept SELECT id, email AS a, birth_date AS b FROM customers",
+    "CREATE TEMP TABLE kept (id int PRIMARY KEY, a text, b date, email text, birth_date date); INSERT INTO kept SELECT id FROM customers; "
+    "INSERT INTO kept SELECT id, email, birth_date FROM customers ON CONFLICT (id) DO UPDATE SET email = excluded.a, birth_date = excluded.b",
 ])
 def test_a_copy_in_a_temporary_table_has_the_rules_of_its_masks(dev, hashed_for_developer, copy):
     oldest = "SELECT min(birth_date) FROM kept"
@@ -223,6 +227,42 @@ def test_a_copied_mask_does_not_replace_the_real_value(dev):
         assert dev.direct("SELECT salary FROM payroll WHERE id = 1") == "0"
     finally:
         use_policy(dev, HASHED_EMAILS)
+
+
+def test_masks_do_not_reach_a_new_table_through_execute(dev):
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as developer:
+        developer.execute("PREPARE everybody AS TABLE customers")
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="write the query itself"):
+            developer.execute("CREATE TEMP TABLE kept AS EXECUTE everybody")
+
+
+@pytest.mark.parametrize("cursor", [psycopg.Cursor, psycopg.ClientCursor])
+def test_a_number_that_was_computed_from_a_mask_is_not_stored(dev, cursor):
+    table = f"wages_{cursor.__name__.lower()}"
+    dev.direct(f"CREATE TABLE {table} (id int PRIMARY KEY, salary int, floor int); INSERT INTO {table} SELECT n, 50000 + n, 3 FROM generate_series(1, 50) n")
+    until("the mask", lambda: outcome(dev, f"SELECT salary, floor FROM {table} WHERE id = 1", "DEVELOPER") == "0|3", interval=0.2)
+    save_salary = f"UPDATE {table} SET salary = %s WHERE id = 1"
+    save_row = f"UPDATE {table} SET salary = %s, floor = 4 WHERE id = 1"
+    save_rows = f"UPDATE {table} SET salary = CASE WHEN id = 1 THEN %s END WHERE id = 1"
+
+    def real():
+        return dev.direct(f"SELECT salary, floor FROM {table} WHERE id = 1")
+
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True, cursor_factory=cursor) as developer:
+        # Control: a session that has not read the mask means its value.
+        developer.execute(f"SELECT floor FROM {table}")
+        developer.execute(save_salary, [70000])
+        assert real() == "70000|3"
+
+        (salary,) = developer.execute(f"SELECT salary FROM {table} WHERE id = 1").fetchone()
+        for sql in save_salary, save_row, save_rows:
+            with pytest.raises(psycopg.errors.InsufficientPrivilege, match="as the mask 0"):
+                developer.execute(sql, [salary + 500])
+        developer.execute(save_row, [salary])
+        assert real() == "70000|4"
+
+        developer.execute(f"{save_salary} /* writ:verbatim */", [500])
+        assert real() == "500|4"
 
 
 def test_a_ranking_by_a_redacted_date_is_an_error_even_if_it_shows_the_mask(dev):

@@ -51,8 +51,7 @@ pub use index_order::{indexes_ordered_by_masks, probes_index_order};
 pub use lineage::assignments::column_assignments;
 pub use lineage::{HashParameter, MaskComputation, MaskUses, unmasked_view_columns};
 pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
-pub use mask_sql::write_back::MaskWriteBack;
-pub use mask_sql::write_back::OmissionRule;
+pub use mask_sql::write_back::{AssignedNumber, MaskWriteBack, OmissionRule, ZeroMaskUses};
 pub use masking::mask_write_back::{
     DOCUMENT_OVERWRITE_ERROR, MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR,
 };
@@ -152,6 +151,8 @@ pub struct RewriteOutcome {
     pub rewrite: Rewrite,
     /// The assigned values that may be masks which the client is writing back.
     pub write_backs: Vec<MaskWriteBack>,
+    /// The numbers that are assigned to columns whose mask is 0.
+    pub assigned_numbers: Vec<AssignedNumber>,
     /// The definitions over masked columns. Policy must decide each of them before the SQL may run.
     pub masked_definitions: BTreeSet<OpaqueReason>,
     /// True if the statement names a relation with masked columns but uses none of them, and was
@@ -369,6 +370,7 @@ fn analyze_statements(analyzer: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -
     alters_permanent_object
 }
 
+const CREATES_FROM_PREPARED: &str = "masks cannot be followed from EXECUTE into a new table; write the query itself after AS, or send CREATE separately";
 const TOO_LONG_TO_REWRITE: &str = "the INSERT is too long to be rewritten, and it reads a masked column or may store a mask; send fewer rows at a time";
 const UNSPLIT_QUERY_STRING: &str =
     "a query string in which one statement can change the meaning of another";
@@ -643,6 +645,10 @@ impl Analysis {
 
         let may_create_table =
             self.facts.kinds.contains(&StatementKind::Create) && !masks.is_empty();
+        if may_create_table && !self.facts.executes.is_empty() {
+            return Err(OpaqueReason::Rewrite(CREATES_FROM_PREPARED.to_owned()));
+        }
+
         let may_use_copies = may_create_table || !names.temporary_copies.is_empty();
         if may_use_copies && !self.reads_masked_columns(catalog, masks) {
             outcome.mask_uses = self.uses_of_temporary_copies(catalog, names, masks);
@@ -778,7 +784,8 @@ impl Analysis {
 
         // If the pass was only a precaution and changed nothing, the original SQL can run.
         if !needs.must_rewrite() && !rewriter.is_changed {
-            return Ok(Some(RewriteOutcome::default()));
+            let assigned_numbers = rewriter.assigned_numbers;
+            return Ok(Some(RewriteOutcome { assigned_numbers, ..RewriteOutcome::default() }));
         }
 
         // Only the rewrite shows which filters compare real values.
@@ -814,6 +821,7 @@ impl Analysis {
         Ok(RewriteOutcome {
             rewrite: Rewrite::Text(sql),
             write_backs: rewriter.write_backs,
+            assigned_numbers: rewriter.assigned_numbers,
             matched_values: rewriter.matched_values,
             is_precaution: !needs.must_rewrite() && !writes_masked_columns(masks, &self.facts),
             costs_disabled,

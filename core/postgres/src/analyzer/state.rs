@@ -11,7 +11,7 @@ use crate::analyzer::references::{ColumnReferences, NamedRelation};
 use crate::analyzer::writes::{ProposedRows, WriteExtents};
 use crate::mask_sql::named_columns::NamedColumns;
 use crate::mask_sql::splice::Splice;
-use crate::mask_sql::write_back::MaskWriteBack;
+use crate::mask_sql::write_back::{AssignedNumber, MaskWriteBack};
 use crate::names::scope::QueryLevel;
 use crate::names::search_path::NameContext;
 use crate::rare_sql::RareSql;
@@ -122,6 +122,8 @@ pub(crate) struct MaskRewriter<'a> {
     pub(crate) replacement: Option<NodeEnum>,
     /// The assigned values that may be masks which the client is writing back.
     pub(crate) write_backs: Vec<MaskWriteBack>,
+    /// The numbers that are assigned to columns whose mask is 0.
+    pub(crate) assigned_numbers: Vec<AssignedNumber>,
     /// True if the tree was changed, so that the client's SQL must not be forwarded as it is.
     pub(crate) is_changed: bool,
     /// The masked subqueries that replaced relation names in the client's SQL.

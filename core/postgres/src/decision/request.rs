@@ -74,6 +74,8 @@ pub struct MaskingEffect {
     pub computed_on: Option<Arc<[ColumnRef]>>,
     /// The parameters that are compared with hashed columns, if there are any.
     pub hash_parameters: Option<Arc<Vec<HashParameter>>>,
+    /// What it does with the columns whose mask is 0, if it returns or assigns any.
+    pub zero_masks: Option<Arc<crate::ZeroMaskUses>>,
     /// The temporary tables after the statement, if it changes them.
     pub temporary_copies: Option<crate::TemporaryCopies>,
     /// True if the statement is an EXPLAIN whose estimates were turned off.
@@ -377,7 +379,14 @@ impl DecisionRequest<'_> {
         let mut hash_parameters = findings.mask_uses.hash_parameters.clone();
         hash_parameters.retain(|parameter| !self.masks.may_compute_on_mask(&parameter.column));
 
+        let zero_masks = crate::ZeroMaskUses {
+            returned: findings.mask_uses.returned_zeros.clone(),
+            assigned: findings.assigned_numbers.clone(),
+        };
+        let uses_zero_masks = zero_masks != crate::ZeroMaskUses::default();
+
         MaskingEffect {
+            zero_masks: uses_zero_masks.then(|| Arc::new(zero_masks)),
             hash_parameters: (!hash_parameters.is_empty()).then(|| Arc::new(hash_parameters)),
             temporary_copies: findings.mask_uses.temporary_copies.clone(),
             defines_over_masks: !findings.masked_definitions.is_empty(),

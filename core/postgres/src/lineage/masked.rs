@@ -60,7 +60,7 @@ pub struct MaskComputation {
     pub misuse: Option<MaskMisuse>,
 }
 
-/// What a query string does with masks, other than return them.
+/// What a query string does with masks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MaskUses {
     /// The masked columns that it filters, joins, groups or aggregates. Its result is computed from their masks.
@@ -69,6 +69,8 @@ pub struct MaskUses {
     pub hash_parameters: Vec<HashParameter>,
     /// The temporary tables afterwards, if it changes them.
     pub temporary_copies: Option<TemporaryCopies>,
+    /// The columns that it returns as 0.
+    pub returned_zeros: Vec<ColumnRef>,
 }
 
 /// Finds the masked columns of user tables that the statements compute with, also through views and temporary tables.
@@ -92,7 +94,7 @@ pub(crate) fn find_computations_on_masks(
         pass.copies.tables = names.temporary_copies.clone();
         pass
     });
-    let TracedUses { computed: mut computed_columns, hidden_keys, stored } =
+    let TracedUses { computed: mut computed_columns, hidden_keys, stored, returned } =
         trace_uses(&mut pass, tree);
 
     // Some computations on a hash are exact. A second pass finds the others.
@@ -129,9 +131,20 @@ pub(crate) fn find_computations_on_masks(
         computations.push(MaskComputation { column, mask, misuse });
     }
 
+    let returned_masks = returned.into_iter().filter_map(|source| pass.mask_lookup().find(source));
+    let returned_zeros = returned_masks
+        .filter(|(_, column, mask)| mask_expressions::is_masked_as_zero(column, mask))
+        .map(|(name, ..)| name)
+        .collect();
+
     let tables = pass.copies.tables;
     let temporary_copies = (tables != names.temporary_copies).then_some(tables);
-    MaskUses { computations, hash_parameters: hash_pass.hash_parameters, temporary_copies }
+    MaskUses {
+        computations,
+        hash_parameters: hash_pass.hash_parameters,
+        temporary_copies,
+        returned_zeros,
+    }
 }
 
 /// Returns true if a relation that the statement reads has a hashed column.
@@ -149,6 +162,8 @@ struct TracedUses {
     hidden_keys: BTreeSet<SourceColumn>,
     /// The columns whose masks it would store in place of real values.
     stored: BTreeSet<SourceColumn>,
+    /// The sources of its results.
+    returned: BTreeSet<SourceColumn>,
 }
 
 /// Runs a pass that has masks.
@@ -158,11 +173,13 @@ fn trace_uses<'a>(pass: &mut LineagePass<'a>, tree: &'a pb::ParseResult) -> Trac
     let mut computed_columns: BTreeSet<SourceColumn> = BTreeSet::new();
     let mut hidden_keys = BTreeSet::new();
     let mut stored = BTreeSet::new();
+    let mut returned = BTreeSet::new();
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
         pass.lineage.outputs.clear();
         pass.lineage.assignments.clear();
         pass.subquery_keys.clear();
         pass.trace_statement(statement);
+        returned.extend(pass.lineage.outputs.iter().flat_map(|value| &value.sources));
 
         let stored_values = pass.lineage.assignments.iter().map(|(_, value)| value);
         for value in pass.lineage.outputs.iter().chain(stored_values) {
@@ -187,7 +204,7 @@ fn trace_uses<'a>(pass: &mut LineagePass<'a>, tree: &'a pb::ParseResult) -> Trac
             computed_columns.insert(*source);
         }
     }
-    TracedUses { computed: computed_columns, hidden_keys, stored }
+    TracedUses { computed: computed_columns, hidden_keys, stored, returned }
 }
 
 /// Returns true if storing the mask of `source` in the column `target` would pass for moving or restoring real

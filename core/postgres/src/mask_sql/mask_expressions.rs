@@ -76,6 +76,13 @@ pub(crate) fn is_constant(mask: &ColumnMask) -> bool {
     matches!(mask.kind, MaskKind::Redact | MaskKind::Null)
 }
 
+/// Returns true for a number that every row shows as 0.
+pub(crate) fn is_masked_as_zero(column: &Column, mask: &ColumnMask) -> bool {
+    mask.kind == MaskKind::Redact
+        && column.type_category == 'N'
+        && redacted_text(column, mask).is_some()
+}
+
 /// Returns the expression that computes a mask from the column `name`. The type is preserved, and NULL stays NULL.
 ///
 /// Returns `None` for a constant mask, and if the kind of mask does not apply to the column's type.

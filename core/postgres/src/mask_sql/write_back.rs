@@ -1,5 +1,7 @@
 //! A written value that may be the mask which the client read earlier.
 
+use writ_model::ColumnRef;
+
 /// An assigned value that may be a mask which the client is writing back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MaskWriteBack {
@@ -25,4 +27,22 @@ pub struct OmissionRule {
     pub(crate) is_text: bool,
     /// True for `COALESCE(value, column)`.
     pub(crate) keeps_on_null: bool,
+}
+
+/// A number that is assigned to a column whose mask is 0.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AssignedNumber {
+    /// The column.
+    pub column: ColumnRef,
+    /// The parameter that supplies the number. `None` means that the SQL has a number other than 0.
+    pub parameter: Option<u32>,
+}
+
+/// What a query string does with the columns whose mask is 0.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ZeroMaskUses {
+    /// The columns that it returns.
+    pub returned: Vec<ColumnRef>,
+    /// The numbers that it assigns.
+    pub assigned: Vec<AssignedNumber>,
 }

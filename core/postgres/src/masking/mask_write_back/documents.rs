@@ -14,7 +14,9 @@ use super::{
     assigned_value_at, constant_text, raise_if_sql,
 };
 use crate::analyzer::MaskRewriter;
-use crate::mask_sql::json_masks::{contains_mask_sql, is_array_of_scalars, steps_below};
+use crate::mask_sql::json_masks::{
+    contains_mask_sql, is_array_of_scalars, steps_below, text_array_sql,
+};
 use crate::mask_sql::mask::{mask_sql, quote_ident};
 use crate::mask_sql::mask_expressions::{is_constant, op};
 use crate::masking::client_values::placeholder_number;
@@ -98,6 +100,7 @@ impl MaskRewriter<'_> {
         &mut self,
         targets: &mut [Node],
         relation: &Relation,
+        alias: &str,
         masked: &BTreeMap<String, ColumnMask>,
     ) {
         for index in 0..targets.len() {
@@ -105,9 +108,8 @@ impl MaskRewriter<'_> {
             let Some(NodeEnum::ResTarget(target)) = target else { continue };
             let Some(mask) = masked.get(&target.name) else { continue };
             let Some((last, parents)) = target.indirection.split_last() else { continue };
-            if relation.column(&target.name).is_none_or(|column| column.type_name != "jsonb") {
-                continue;
-            }
+            let column = relation.column(&target.name).filter(|it| it.type_name == "jsonb");
+            let Some(column) = column else { continue };
 
             // PostgreSQL fails if the path runs into a string or a number, which would reveal a hidden key (E3).
             if !parents.is_empty() && !leads_to_shown_object(mask, parents) {
@@ -129,6 +131,13 @@ impl MaskRewriter<'_> {
             let mut is_copy = contains_mask_sql(&given);
             if may_be_partly_shown(mask, parents, last) {
                 is_copy = format!("({is_copy} OR {})", has_entries_sql(&given));
+            } else if matches!(mask.kind, MaskKind::HarmlessKeys { .. }) {
+                // In this row, a harmless key can hold more than the mask shows.
+                let name = format!("{}.{}", quote_ident(alias), quote_ident(&column.name));
+                let shown = mask_sql(relation, column, mask, &name);
+                let hides_data = contains_mask_sql(&value_at_sql(&shown, &target.indirection));
+                let is_value = op(&given, "<>", "'null'::pg_catalog.jsonb");
+                is_copy = format!("({is_copy} OR ({hides_data} AND {is_value}))");
             }
 
             let Some(value) = assigned_value_at(targets, index) else { continue };
@@ -176,9 +185,18 @@ fn may_be_partly_shown(mask: &ColumnMask, parents: &[Node], last: &Node) -> bool
 }
 
 fn may_be_negative_index(subscript: &Node) -> bool {
-    let Some(NodeEnum::AIndices(subscript)) = &subscript.node else { return true };
-    let text = subscript.uidx.as_deref().and_then(constant_text);
-    text.is_none_or(|text| text.trim_start().starts_with('-'))
+    subscript_text(subscript).is_none_or(|text| text.trim_start().starts_with('-'))
+}
+
+fn subscript_text(subscript: &Node) -> Option<String> {
+    let Some(NodeEnum::AIndices(subscript)) = &subscript.node else { return None };
+    constant_text(subscript.uidx.as_deref()?)
+}
+
+/// Returns the SQL for the part of `document` at the constant `subscripts`.
+fn value_at_sql(document: &str, subscripts: &[Node]) -> String {
+    let path: Vec<String> = subscripts.iter().filter_map(subscript_text).collect();
+    op(&format!("({document})"), "#>", &text_array_sql(path.iter().map(String::as_str)))
 }
 
 fn constant_path(subscripts: &[Node]) -> Option<String> {

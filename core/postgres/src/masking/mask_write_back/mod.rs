@@ -12,6 +12,7 @@
 
 mod documents;
 mod inserts;
+mod numbers;
 pub(crate) mod omission;
 
 use std::collections::BTreeMap;
@@ -243,7 +244,7 @@ impl MaskRewriter<'_> {
             return;
         }
 
-        self.guard_document_keys(targets, relation, masked);
+        self.guard_document_keys(targets, relation, &entry.alias, masked);
         let assignments = masked_assignments(targets, relation, entry, masked);
         let extent = SetListExtent::from_set_list(resolver.catalog, targets, relation);
         self.guard_masked_assignments(targets, &assignments, &entry.alias, extent);

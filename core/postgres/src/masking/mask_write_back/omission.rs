@@ -9,7 +9,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, MaskKind, Relation};
 
-use super::{SetListExtent, constant_text, strip_casts, strip_type_modifier};
+use super::{SetListExtent, constant_text, numbers, strip_casts, strip_type_modifier};
 use crate::analyzer::{MaskRewriter, NameResolver};
 use crate::hints::ParameterValues;
 use crate::mask_sql::mask::{parse_expression, quote_ident};
@@ -92,6 +92,8 @@ pub(crate) fn omit_mask_assignments(
     with: &mut Option<pb::WithClause>,
     resolver: &NameResolver<'_>,
 ) {
+    rewriter.assigned_numbers.extend(numbers::assigned_numbers(targets, relation, masked));
+
     // A self-assignment is `SET a = a`. A candidate assigns a literal or parameter that may be the
     // column's mask.
     let (self_assignments, candidates) =

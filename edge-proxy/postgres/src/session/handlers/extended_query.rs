@@ -19,7 +19,7 @@ use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::handlers::bound_settings;
 use crate::session::handlers::client::MessageOutcome;
 use crate::session::login_change::routing::{self, RouteStage};
-use crate::session::masking::{hash_parameters, screened_write_back};
+use crate::session::masking::{hash_parameters, screened_write_back, zero_masks};
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
@@ -283,6 +283,10 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         )
         .or_else(|| {
             hash_parameters::refuse_real_value(&mut session.gate, decided.decision(), self.tail)
+        })
+        .or_else(|| {
+            let Session { masking, gate, .. } = &mut *session;
+            zero_masks::refuse_computed_number(masking, gate, decided.decision(), self.tail)
         })
         .or_else(|| {
             routing::route_statement_to_login(session, decided.decision(), RouteStage::Start, cx)

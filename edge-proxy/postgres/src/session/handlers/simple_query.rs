@@ -13,7 +13,7 @@ use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::metering::why_limits_unenforceable;
 use crate::session::limits::row_counts;
 use crate::session::login_change::routing::{self, RouteStage};
-use crate::session::masking::screened_write_back;
+use crate::session::masking::{screened_write_back, zero_masks};
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
@@ -110,11 +110,14 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         decided: &mut QueryDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        // The client must not overwrite real text with a redacted copy that it was shown. A simple
+        // The client must not overwrite real data with something that it made from a mask. A simple
         // query has no bind values, so only its SQL is checked for that.
         let decision = &decided.decision;
+        let gate = &mut session.gate;
         let write_back_refusal =
-            screened_write_back::refuse_redacted_write_back(&mut session.gate, decision, &[]);
+            screened_write_back::refuse_redacted_write_back(gate, decision, &[]).or_else(|| {
+                zero_masks::refuse_computed_number(&mut session.masking, gate, decision, &[])
+            });
         if let Some(check) = write_back_refusal {
             return check;
         }

@@ -10,6 +10,7 @@ pub(super) mod running_access;
 pub(super) mod screened_write_back;
 pub(super) mod screening;
 pub(super) mod server_messages;
+pub(super) mod zero_masks;
 
 use crate::session::masking::rollback_oracle::UncommittedGuesses;
 use crate::session::masking::screening::ScreeningState;
@@ -29,4 +30,6 @@ pub(crate) struct OnDemandState {
     pub(crate) disclosed_rows: crate::disclosure::RowReader,
     /// The masked columns that the client has had a notice about.
     pub(crate) warned_columns: std::collections::BTreeSet<writ_model::ColumnRef>,
+    /// The columns that the client has read as the mask 0.
+    read_as_zero: std::collections::BTreeSet<writ_model::ColumnRef>,
 }
