@@ -356,6 +356,8 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             other_tags,
             harmless_keys,
             filled_from,
+            position,
+            type_category,
         } = wire;
 
         // An empty tag means that the column was examined and is not sensitive.
@@ -389,6 +391,12 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             })
             .collect();
 
+        let position = u16::try_from(position).unwrap_or(u16::MAX);
+        let definition = type_category
+            .chars()
+            .next()
+            .map(|type_category| writ_model::config::ColumnDefinition { position, type_category });
+
         // A confidence above 100 percent is clamped instead of refused.
         let confidence_percent = u8::try_from(confidence_percent).unwrap_or(100).min(100);
 
@@ -398,6 +406,7 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             other_tags,
             keys: DocumentKeys { harmless, ..DocumentKeys::default() },
             filled_from,
+            definition,
             confidence_percent,
             reason,
             source,
@@ -413,6 +422,7 @@ impl From<&ColumnClassification> for v1::ColumnClassification {
             other_tags,
             keys,
             filled_from,
+            definition,
             confidence_percent,
             reason,
             source,
@@ -435,6 +445,8 @@ impl From<&ColumnClassification> for v1::ColumnClassification {
             other_tags: other_tags.iter().map(ToString::to_string).collect(),
             harmless_keys: keys.harmless.iter().cloned().collect(),
             filled_from,
+            position: definition.map_or(0, |it| u32::from(it.position)),
+            type_category: definition.map(|it| it.type_category.to_string()).unwrap_or_default(),
             confidence_percent: u32::from(*confidence_percent),
             reason: reason.clone(),
             untrusted: false,

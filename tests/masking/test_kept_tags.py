@@ -57,7 +57,10 @@ def test_tags_outlast_a_dropped_trigger_a_rename_and_a_restart(dev):
     assert [outcome(dev, sql) for sql in reads] == ["", "", SALARY]
 
     dev.direct("TRUNCATE staff; ALTER TABLE staff DROP floor")
-    until("the empty table to lose its tag", lambda: classification(dev, "public.staff.n") == "harmless", interval=0.3)
+    until("the empty table's report", lambda: classification(dev, "public.staff.floor") is None, interval=0.3)
+    dev.direct("INSERT INTO staff SELECT id, n FROM history; CREATE TABLE reloaded AS SELECT 1 AS id")
+    until("the next report", lambda: classification(dev, "public.reloaded.id") == "harmless", interval=0.3)
+    assert outcome(dev, reads[1]) == ""
 
     dev.writ("databases", "classify", "shop", "public.history.n", "--harmless", token="ADMIN")
     until("the override", lambda: outcome(dev, reads[0]) == SALARY)
@@ -65,19 +68,24 @@ def test_tags_outlast_a_dropped_trigger_a_rename_and_a_restart(dev):
 
 def test_tags_outlast_changes_that_no_edge_has_seen(new_dev):
     dev = new_dev().start("--separate")
-    dev.direct(SCHEMA + "; CREATE TABLE bonuses AS SELECT id, salary, floor FROM staff")
+    dev.direct(SCHEMA + """; CREATE TABLE bonuses AS SELECT id, salary, floor FROM staff; CREATE TABLE interns AS SELECT id, 900 AS salary FROM staff;
+        CREATE TABLE leavers AS SELECT id, salary, floor AS desk FROM staff""")
+    dev.writ("databases", "classify", "shop", "public.leavers.planned", "--set", "pii.name", "--ahead", token="ADMIN")
     until("the report", lambda: classification(dev, "public.bonuses.salary") not in (None, "harmless"), interval=0.3)
 
     dev.kill("EDGE")
     dev.direct("""
         DROP TRIGGER keep ON staff; ALTER TABLE staff RENAME salary TO n; ALTER TABLE staff ADD fresh int DEFAULT 7;
-        ALTER TABLE bonuses RENAME TO extras; ALTER TABLE extras RENAME salary TO n; CREATE TABLE unrelated AS TABLE history""")
+        ALTER TABLE bonuses RENAME TO extras; ALTER TABLE extras RENAME salary TO n; CREATE TABLE unrelated AS SELECT id, n FROM history;
+        ALTER TABLE interns RENAME salary TO n; ALTER TABLE interns ADD fresh int;
+        ALTER TABLE leavers DROP salary, ADD shift text; UPDATE leavers SET shift = (ARRAY['early', 'late'])[id % 2 + 1]""")
     dev.bring_back("edge")
 
     # `unrelated` is the control: the classifier does not recognize these values.
     until("the next report", lambda: classification(dev, "public.unrelated.n") == "harmless", interval=0.3)
-    reads = [f"SELECT n FROM {table} WHERE id = 1" for table in ("history", "staff", "extras", "unrelated")]
-    assert [outcome(dev, sql) for sql in reads] == ["", "", "", SALARY]
+    reads = [f"SELECT n FROM {table} WHERE id = 1" for table in ("history", "staff", "extras", "interns", "unrelated")]
+    assert [outcome(dev, sql) for sql in reads] == ["", "", "", "", SALARY]
+    assert outcome(dev, "SELECT shift FROM leavers WHERE id = 1") == "late"
     assert outcome(dev, "SELECT m, s.floor, fresh, e.floor FROM history JOIN staff s USING (id) JOIN extras e USING (id) WHERE id = 1") == "3|3|7|3"
 
 
@@ -115,17 +123,36 @@ def test_tags_outlast_swaps_rotations_and_detached_partitions(new_dev, is_edge_d
     assert found == {**dict.fromkeys(MIGRATIONS, "1|"), "control": f"1|{SALARY}"}
 
 
-def test_a_copy_keeps_its_tag_when_its_source_is_emptied(new_dev):
-    dev = new_dev().start()
-    dev.direct(SCHEMA)
-    until("the report", lambda: classification(dev, "public.staff.salary") not in (None, "harmless"), interval=0.3)
-    dev.direct("""ALTER TABLE staff RENAME salary TO n; CREATE OR REPLACE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql
-                  AS 'BEGIN INSERT INTO history (n) VALUES (NEW.n); RETURN NEW; END'""")
-    until("the rename", lambda: classification(dev, "public.staff.n") is not None, interval=0.3)
+def test_a_tag_outlasts_a_swap_in_several_steps(dev):
+    dev.direct("CREATE TABLE wages AS SELECT n AS id, 50000 + n AS salary FROM generate_series(1, 200) n")
+    until("the report", lambda: classification(dev, "public.wages.salary") not in (None, "harmless"), interval=0.3)
 
-    dev.direct("TRUNCATE staff; ALTER TABLE staff DROP floor")
-    until("the empty table to lose its tag", lambda: classification(dev, "public.staff.n") == "harmless", interval=0.3)
-    assert outcome(dev, "SELECT n, m FROM history WHERE id = 1") == "|3"
+    for sql, column, is_reported in [
+        ("ALTER TABLE wages RENAME salary TO n", "wages.n", True),
+        ("CREATE TABLE draft AS SELECT *, 1 AS version FROM wages; CREATE TABLE spare AS TABLE draft", "spare.n", True),
+        ("DROP TABLE wages", "wages.n", False),
+        ("ALTER TABLE draft RENAME TO wages", "draft.n", False),
+    ]:
+        dev.direct(sql)
+        until(sql, lambda: (classification(dev, f"public.{column}") is not None) == is_reported, interval=0.3)
+
+    # `spare` is the control: it has the same values, but has not taken the name.
+    until("the control", lambda: outcome(dev, "SELECT n FROM spare WHERE id = 1") == SALARY)
+    assert outcome(dev, "SELECT id, n FROM wages WHERE id = 1") == "1|"
+
+
+def test_a_copy_keeps_its_tag_when_its_source_is_emptied(dev):
+    dev.direct("""
+        CREATE TABLE inbox (id int, c text, floor int);
+        CREATE TABLE sizes (id int, n int, m int);
+        CREATE FUNCTION measure() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO sizes VALUES (NEW.id, length(NEW.c), NEW.id); RETURN NEW; END';
+        CREATE TRIGGER measure AFTER INSERT ON inbox FOR EACH ROW EXECUTE FUNCTION measure();
+        INSERT INTO inbox SELECT id, email, 3 FROM customers""")
+    until("the report", lambda: classification(dev, "public.inbox.c") == "pii.email", interval=0.3)
+
+    dev.direct("TRUNCATE inbox; ALTER TABLE inbox DROP floor")
+    until("the empty table to lose its tag", lambda: classification(dev, "public.inbox.c") == "harmless", interval=0.3)
+    assert outcome(dev, "SELECT n, m FROM sizes WHERE id = 1") == "|1"
 
 
 def test_new_columns_and_tables_of_another_kind_stay_readable(dev):

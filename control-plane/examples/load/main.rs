@@ -241,6 +241,8 @@ async fn populate_edge(
         tag: if number.is_multiple_of(10) { "pii.email".into() } else { String::new() },
         other_tags: Vec::new(),
         filled_from: Vec::new(),
+        position: 0,
+        type_category: String::new(),
         harmless_keys: Vec::new(),
         confidence_percent: 95,
         reason: "its name, and 50 of 50 values".into(),

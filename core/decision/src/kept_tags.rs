@@ -1,10 +1,10 @@
 //! Keeps a column's tags after their cause has gone, because the column still has the data.
 //!
 //! A tag can come from a column's name, from an earlier sample, or from a trigger that copies a sensitive column. A rename,
-//! a restart of the edge or a `DROP TRIGGER` removes that cause. A kept tag ends with a manual override, or once a
-//! sample shows that the data is not there.
+//! a restart of the edge or a `DROP TRIGGER` removes that cause. Only a manual override ends a kept tag. It also
+//! outlasts an empty table, which is often loaded again.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use writ_model::config::{CONCLUSIVE_PERCENT_MIN, ClassificationSource, ColumnClassification};
 use writ_model::lineage::{DerivedColumn, SourceColumn};
@@ -16,126 +16,166 @@ use crate::SensitiveColumns;
 use crate::sensitivity::{resolve_column_name, resolve_source_column};
 use crate::successors::{Succession, Successor};
 
+/// The most names of dropped and renamed columns whose tags are remembered.
+const FORMER_NAMES_MAX: usize = 4_096;
+
 /// The classifications that columns keep, whatever a new sample shows.
 #[derive(Debug, Default)]
-pub struct KeptTags(HashMap<SourceColumn, KeptTag>);
+pub struct KeptTags {
+    columns: HashMap<SourceColumn, KeptTag>,
+    /// The tags of names that no column has any more, oldest first. A migration can give such a name to a copy later.
+    former_names: VecDeque<ColumnClassification>,
+}
 
 #[derive(Debug)]
 struct KeptTag {
     entry: ColumnClassification,
-    succession: Succession,
-    /// The number of the latest sample that may be older than the data.
-    after_sample: u64,
+    /// The first sample of the column ends the tag or the doubt, so that later writes cannot end the tag.
+    doubt: Option<TagDoubt>,
+}
+
+/// A reason that a column may never have had the data of its kept tag.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TagDoubt {
+    /// The column may be new, and not a renamed one.
+    NewColumn,
+    /// The classifier had little confidence, perhaps because it had few rows.
+    WeakFinding,
 }
 
 /// What a sample of a table, in its current form, has shown of one column.
 #[derive(Debug, Clone, Copy)]
 pub struct ColumnEvidence {
-    /// The sample's number. Later samples have higher numbers, from 1.
-    pub sample: u64,
-    /// True if the table had no rows.
-    pub is_table_empty: bool,
-    /// True if all rows had the same value, as they do in a column that was just added.
-    pub is_uniform: bool,
-}
-
-impl KeptTag {
-    fn is_refuted_by(&self, evidence: ColumnEvidence) -> bool {
-        let is_added = self.succession == Succession::PerhapsRenamed && evidence.is_uniform;
-        evidence.sample > self.after_sample && (evidence.is_table_empty || is_added)
-    }
+    /// True if the table had too few rows for a lasting classification.
+    pub has_few_rows: bool,
+    /// True if the table was empty, or if all rows had the same value, as they do in a column that was just added.
+    pub looks_new: bool,
 }
 
 impl KeptTags {
-    /// Starts with the conclusive tags that edges have reported for the columns of `catalog`.
+    /// Starts with the tags that edges have reported for the columns of `catalog`.
     #[must_use]
     pub fn from_reports(configured: &[ColumnClassification], catalog: &Catalog) -> Self {
-        let mut kept = HashMap::new();
+        let mut kept = Self::default();
         for entry in configured {
-            let is_conclusive = entry.source == ClassificationSource::Detected
-                && entry.confidence_percent >= CONCLUSIVE_PERCENT_MIN
+            let is_detected_tag = entry.source == ClassificationSource::Detected
                 && entry.tag.as_ref().is_some_and(is_specific);
-            if is_conclusive && let Some(column) = resolve_source_column(catalog, &entry.column) {
-                let succession = Succession::Same;
-                kept.insert(column, KeptTag { entry: entry.clone(), succession, after_sample: 0 });
+            if !is_detected_tag {
+                continue;
+            }
+
+            let is_weak = entry.confidence_percent < CONCLUSIVE_PERCENT_MIN;
+            match resolve_source_column(catalog, &entry.column) {
+                Some(column) => {
+                    let doubt = is_weak.then_some(TagDoubt::WeakFinding);
+                    kept.columns.insert(column, KeptTag { entry: entry.clone(), doubt });
+                }
+                None if is_weak => {}
+                None => kept.former_names.push_back(entry.clone()),
             }
         }
-        Self(kept)
+        kept
     }
 
-    /// Gives the `column` of each successor the tags that its `from` had in the catalog `before`. `latest_sample` is the
-    /// number of the latest sample of any table.
+    /// Gives the `column` of each successor the tags that its `from` had in the catalog `before`.
     pub fn inherit(
         &mut self,
         successors: &[Successor],
-        latest_sample: u64,
         before: &Catalog,
         sensitive_before: &SensitiveColumns,
     ) {
         for &Successor { column, from, succession } in successors {
             let Some(old_name) = resolve_column_name(before, from) else { continue };
             let old_tags = sensitive_before.tags(&old_name).iter().filter(|tag| is_specific(tag));
-            let mut tags: BTreeSet<Tag> = old_tags.cloned().collect();
-            if tags.is_empty() {
-                continue;
-            }
-
-            // A weaker guess must not make an earlier tag easier to refute.
-            let earlier = self.0.get(&column);
-            tags.extend(earlier.iter().flat_map(|it| tags_of(&it.entry)).cloned());
-            let succession = match earlier {
-                Some(earlier) if succession == Succession::PerhapsRenamed => earlier.succession,
-                _ => succession,
-            };
-
-            // Every sample that has a new name was taken after the rename.
-            let (reason, after_sample) = match succession {
-                Succession::Same => {
-                    ("it was filled from a sensitive column".to_owned(), latest_sample)
-                }
-                Succession::Renamed | Succession::PerhapsRenamed => (
-                    format!("it may have the data of {}.{}", old_name.relation, old_name.column),
-                    0,
-                ),
-            };
-            let entry = ColumnClassification {
-                column: old_name,
-                tag: tags.pop_last(),
-                other_tags: tags,
-                filled_from: [].into(),
-                keys: DocumentKeys::default(),
-                confidence_percent: CONCLUSIVE_PERCENT_MIN,
-                reason,
-                source: ClassificationSource::Detected,
-            };
-            self.0.insert(column, KeptTag { entry, succession, after_sample });
+            let tags = old_tags.cloned().collect();
+            self.keep(column, old_name, tags, succession);
         }
     }
 
-    /// Forgets the columns that `catalog` no longer has, and those that the `evidence` shows to lack the data.
+    /// Adds `tags`, which come from the column `old_name`, to the kept tags of `column`.
+    fn keep(
+        &mut self,
+        column: SourceColumn,
+        old_name: ColumnRef,
+        mut tags: BTreeSet<Tag>,
+        succession: Succession,
+    ) {
+        if tags.is_empty() {
+            return;
+        }
+
+        // A weaker guess must not make an earlier tag easier to refute.
+        let earlier = self.columns.get(&column);
+        tags.extend(earlier.iter().flat_map(|it| tags_of(&it.entry)).cloned());
+        let doubt = match succession {
+            Succession::PerhapsRenamed => earlier.map_or(Some(TagDoubt::NewColumn), |it| it.doubt),
+            Succession::Same | Succession::Renamed => None,
+        };
+
+        let reason = match succession {
+            Succession::Same => "it was filled from a sensitive column".to_owned(),
+            Succession::Renamed | Succession::PerhapsRenamed => {
+                format!("it may have the data of {}.{}", old_name.relation, old_name.column)
+            }
+        };
+        let entry = ColumnClassification {
+            column: old_name,
+            tag: tags.pop_last(),
+            other_tags: tags,
+            filled_from: [].into(),
+            definition: None,
+            keys: DocumentKeys::default(),
+            confidence_percent: CONCLUSIVE_PERCENT_MIN,
+            reason,
+            source: ClassificationSource::Detected,
+        };
+        self.columns.insert(column, KeptTag { entry, doubt });
+    }
+
+    /// Remembers the kept tags of the names that `catalog` no longer has, and restores those of the names that are back.
+    /// Call this for each new catalog, before [`Self::inherit`].
+    pub fn follow_names(&mut self, catalog: &Catalog) {
+        let certain = self.columns.values().filter(|kept| kept.doubt.is_none());
+        let unnamed =
+            certain.filter(|it| resolve_source_column(catalog, &it.entry.column).is_none());
+        self.former_names.extend(unnamed.map(|kept| kept.entry.clone()));
+
+        for entry in std::mem::take(&mut self.former_names) {
+            let Some(column) = resolve_source_column(catalog, &entry.column) else {
+                self.former_names.push_back(entry);
+                continue;
+            };
+            let tags = tags_of(&entry).cloned().collect();
+            self.keep(column, entry.column, tags, Succession::Renamed);
+        }
+
+        let excess = self.former_names.len().saturating_sub(FORMER_NAMES_MAX);
+        self.former_names.drain(..excess);
+    }
+
+    /// Forgets the columns that `catalog` no longer has, and the doubtful tags that the `evidence` refutes.
     pub fn forget_refuted(
         &mut self,
         catalog: &Catalog,
         evidence: impl Fn(SourceColumn) -> Option<ColumnEvidence>,
     ) {
-        self.0.retain(|column, kept| {
+        self.columns.retain(|column, kept| {
             let Some(name) = resolve_column_name(catalog, *column) else { return false };
             kept.entry.column = name;
 
             let Some(found) = evidence(*column) else { return true };
-            let is_refuted = kept.is_refuted_by(found);
-            // Later writes must not be able to refute a guess that a sample has supported.
-            if kept.succession == Succession::PerhapsRenamed {
-                kept.succession = Succession::Renamed;
+            match kept.doubt.take() {
+                Some(TagDoubt::NewColumn) => !found.looks_new,
+                Some(TagDoubt::WeakFinding) => !found.has_few_rows,
+                None => true,
             }
-            !is_refuted
         });
     }
 
     /// Adds the kept tags to `findings`, under the names of the catalog that [`Self::forget_refuted`] has last seen.
     pub fn add_to_findings(&self, findings: &mut [ColumnClassification]) {
         let by_name: HashMap<&ColumnRef, &ColumnClassification> =
-            self.0.values().map(|kept| (&kept.entry.column, &kept.entry)).collect();
+            self.columns.values().map(|kept| (&kept.entry.column, &kept.entry)).collect();
 
         for finding in findings {
             let Some(&kept) = by_name.get(&finding.column) else { continue };

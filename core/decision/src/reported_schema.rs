@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use writ_model::config::{ClassificationSource, ColumnClassification, FILLED_FROM_MAX};
+use writ_model::config::{ColumnClassification, ColumnDefinition, FILLED_FROM_MAX};
 use writ_model::lineage::DerivedColumn;
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind, Tag};
 
@@ -40,22 +40,28 @@ pub fn add_sources(
     }
 }
 
+/// Sets `definition` in the `findings` for `catalog`.
+pub fn add_definitions(findings: &mut [ColumnClassification], catalog: &Catalog) {
+    for finding in findings {
+        let ColumnRef { schema, relation, column } = &finding.column;
+        let columns = catalog.relation(schema, relation).into_iter().flat_map(|it| &it.columns);
+        let found = columns.zip(0..u16::MAX).find(|(it, _)| it.name == *column);
+        finding.definition = found
+            .map(|(it, position)| ColumnDefinition { position, type_category: it.type_category });
+    }
+}
+
 /// Returns the tables of the last report, which `configured` has. A table or column that `now` still has under the same
-/// name has its ID there, and every other one has an ID that `now` does not use. The types are unknown.
+/// name has its ID there, and every other one has an ID that `now` does not use. The names of types are unknown.
 #[must_use]
 pub fn reported_catalog(configured: &[ColumnClassification], now: &Catalog) -> Catalog {
-    let mut tables: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
-    let mut reported_tables = BTreeSet::new();
-    for ColumnClassification { column, source, .. } in configured {
+    let mut tables: BTreeMap<(&str, &str), Vec<(&str, ColumnDefinition)>> = BTreeMap::new();
+    for ColumnClassification { column, definition, .. } in configured {
         let table = (column.schema.as_str(), column.relation.as_str());
-        tables.entry(table).or_default().insert(&column.column);
-        if *source == ClassificationSource::Detected {
-            reported_tables.insert(table);
+        if let Some(definition) = definition {
+            tables.entry(table).or_default().push((&column.column, *definition));
         }
     }
-
-    // Overrides alone do not tell which columns a table had.
-    tables.retain(|table, _| reported_tables.contains(table));
 
     let mut unused_oids = (0..u32::MAX).rev().filter(|oid| now.relation_by_oid(*oid).is_none());
     let mut relations = Vec::new();
@@ -67,7 +73,7 @@ pub fn reported_catalog(configured: &[ColumnClassification], now: &Catalog) -> C
             name: name.to_owned(),
             kind: RelationKind::Table,
             owner: String::new(),
-            columns: reported_columns(&columns, current),
+            columns: reported_columns(columns, current),
             definition: None,
             parents: Vec::new(),
             has_triggers: false,
@@ -78,16 +84,20 @@ pub fn reported_catalog(configured: &[ColumnClassification], now: &Catalog) -> C
     Catalog::new(now.server_version_num, relations, Vec::new())
 }
 
-fn reported_columns(names: &BTreeSet<&str>, current: Option<&Relation>) -> Vec<Column> {
+fn reported_columns(
+    mut reported: Vec<(&str, ColumnDefinition)>,
+    current: Option<&Relation>,
+) -> Vec<Column> {
+    reported.sort_by_key(|(_, definition)| definition.position);
     let unused_numbers = (0..i16::MAX).rev();
 
     let mut columns = Vec::new();
-    for (name, unused_number) in names.iter().zip(unused_numbers) {
+    for ((name, definition), unused_number) in reported.into_iter().zip(unused_numbers) {
         columns.push(Column {
             number: current.and_then(|it| it.column(name)).map_or(unused_number, |it| it.number),
-            name: (*name).to_owned(),
+            name: name.to_owned(),
             type_name: String::new(),
-            type_category: 'X',
+            type_category: definition.type_category,
             not_null: false,
             generated: false,
         });

@@ -10,6 +10,9 @@ use writ_model::{Catalog, Column, Relation};
 
 use crate::sensitivity::has_own_rows;
 
+/// The most tables with unrelated names from which a new table takes tags. Thousands of tables can have the same columns.
+const UNRELATED_TABLES_MAX: usize = 16;
+
 /// A column that takes over the tags of a column in the previous catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Successor {
@@ -28,7 +31,7 @@ pub enum Succession {
     Same,
     /// It has the ID, the name, or the place and the type of the other column.
     Renamed,
-    /// It appeared while the other column disappeared.
+    /// It appeared while the other column disappeared or moved.
     PerhapsRenamed,
 }
 
@@ -37,7 +40,7 @@ pub enum Succession {
 pub enum ObjectIds {
     /// A table or column keeps its ID when it is renamed, and a new one gets a new ID.
     Stable,
-    /// A table's ID stands for its name, and a column's for its position or name.
+    /// A table's ID stands for its name, and so does a column's.
     ByName,
 }
 
@@ -100,6 +103,7 @@ pub fn guess_successors(before: &Catalog, now: &Catalog, ids: ObjectIds) -> Vec<
         }
 
         // A table with a new name may replace another, or be what remains of one.
+        let mut unrelated_count = 0;
         for other in user_tables(before).filter(|it| it.oid != table.oid) {
             let is_dropped = now.relation_by_oid(other.oid).is_none();
             let is_replaced = has_same_name(other, table) || is_dropped && is_alike(other, table);
@@ -109,7 +113,18 @@ pub fn guess_successors(before: &Catalog, now: &Catalog, ids: ObjectIds) -> Vec<
                 let mut renamed = renamed_columns(other, table);
                 renamed.retain(|it| ids == ObjectIds::ByName || it.2 == Succession::Renamed);
                 add(other, renamed);
-            } else if has_related_name(other, table) && has_same_columns(other, table) {
+                continue;
+            }
+            if !has_same_columns(other, table) {
+                continue;
+            }
+
+            // Without stable IDs, `other` may have got any name, and a new table its old one.
+            let may_be_renamed = ids == ObjectIds::ByName && unrelated_count < UNRELATED_TABLES_MAX;
+            if has_related_name(other, table) {
+                add(other, namesakes(other, table));
+            } else if may_be_renamed {
+                unrelated_count += 1;
                 add(other, namesakes(other, table));
             }
         }
@@ -181,33 +196,45 @@ fn changed_by_id<'r>(before: &'r Relation, now: &'r Relation) -> Vec<ColumnPair<
     pairs
 }
 
-/// Returns the pairs of a column whose name is gone and a column with a new name that may be the same.
+/// Returns the pairs of an old column and a column with a new name that may be the same.
 fn renamed_columns<'r>(before: &'r Relation, now: &'r Relation) -> Vec<ColumnPair<'r>> {
     if before.columns.iter().map(|it| &it.name).eq(now.columns.iter().map(|it| &it.name)) {
         return Vec::new();
     }
-    let gone: Vec<&Column> =
-        before.columns.iter().filter(|it| now.column(&it.name).is_none()).collect();
-    let added: Vec<&Column> =
-        now.columns.iter().filter(|it| before.column(&it.name).is_none()).collect();
+    let is_gone = |old: &Column| now.column(&old.name).is_none();
+    let is_added = |new: &Column| before.column(&new.name).is_none();
 
-    // Renames alone leave every column in its place.
+    // Renames leave every column in its place, and new columns follow.
     let in_place = before.columns.iter().zip(&now.columns);
     let changed: Vec<_> = in_place.filter(|(old, new)| old.name != new.name).collect();
-    let has_only_renames = before.columns.len() == now.columns.len()
-        && changed.iter().all(|(old, new)| {
-            gone.contains(old) && added.contains(new) && old.type_name == new.type_name
-        });
-    if has_only_renames {
-        return changed.into_iter().map(|(old, new)| (old, new, Succession::Renamed)).collect();
-    }
+    let are_places_kept = before.columns.len() <= now.columns.len()
+        && changed
+            .iter()
+            .all(|(old, new)| is_gone(old) && is_added(new) && has_same_type(old, new));
+    let has_only_renames = are_places_kept && before.columns.len() == now.columns.len();
 
     let mut pairs = Vec::new();
-    for old in gone {
-        let is_type_unknown = old.type_name.is_empty();
-        let similar =
-            added.iter().filter(|new| is_type_unknown || new.type_category == old.type_category);
-        pairs.extend(similar.map(|new| (old, *new, Succession::PerhapsRenamed)));
+    for (new_place, new) in now.columns.iter().enumerate().filter(|(_, new)| is_added(new)) {
+        for (old_place, old) in before.columns.iter().enumerate() {
+            let is_same_place = old_place == new_place;
+            let may_be_same = match is_gone(old) {
+                true => is_same_place || old.type_category == new.type_category,
+                // A new column can have taken the old name.
+                false => is_same_place && has_same_type(old, new),
+            };
+
+            if is_same_place && are_places_kept {
+                pairs.push((old, new, Succession::Renamed));
+            } else if may_be_same && !has_only_renames {
+                pairs.push((old, new, Succession::PerhapsRenamed));
+            }
+        }
     }
     pairs
+}
+
+/// A column of a report has only the category of its type.
+fn has_same_type(old: &Column, new: &Column) -> bool {
+    old.type_category == new.type_category
+        && (old.type_name.is_empty() || old.type_name == new.type_name)
 }

@@ -149,12 +149,24 @@ pub struct ColumnClassification {
     /// Columns from which the schema fills this one, as with a trigger. There are at most [`FILLED_FROM_MAX`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub filled_from: BTreeSet<ColumnRef>,
+    /// The column's place and type in the last report of an edge, or `None` if that report lacks the column.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition: Option<ColumnDefinition>,
     /// The confidence, from 0 to 100.
     pub confidence_percent: u8,
     /// A human-readable explanation.
     pub reason: String,
     /// The origin of the classification.
     pub source: ClassificationSource,
+}
+
+/// What an edge that starts needs to recognize a column that was renamed in the meantime.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColumnDefinition {
+    /// The column's place in its table, from 0.
+    pub position: u16,
+    /// See [`crate::Column::type_category`].
+    pub type_category: char,
 }
 
 /// The most sources that a classification names. A column of an audit table can have thousands.
@@ -181,6 +193,7 @@ impl ColumnClassification {
             && self.other_tags == other.other_tags
             && self.keys.harmless == other.keys.harmless
             && self.filled_from == other.filled_from
+            && self.definition == other.definition
             && self.source == other.source
             && self.is_conclusive() == other.is_conclusive()
     }

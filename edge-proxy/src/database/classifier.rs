@@ -72,6 +72,7 @@ fn classify_columns(table: &TableSample) -> Vec<ColumnClassification> {
             tag: finding.tag,
             other_tags: finding.other_tags,
             filled_from: [].into(),
+            definition: None,
             keys: finding.keys,
             confidence_percent: finding.confidence_percent,
             reason: finding.reason,

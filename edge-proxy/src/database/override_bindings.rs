@@ -103,6 +103,7 @@ mod tests {
             tag: None,
             other_tags: [].into(),
             filled_from: [].into(),
+            definition: None,
             keys: Default::default(),
             confidence_percent: 100,
             reason: String::new(),

@@ -57,7 +57,7 @@ impl TagKeeper {
     ) {
         let is_same_catalog = previous.is_some_and(|view| Arc::ptr_eq(&view.catalog, catalog));
         let before = match previous {
-            Some(view) => self.state_of_view(view, sampler.revision()),
+            Some(view) => self.state_of_view(view),
             None => self.start_from_report(catalog),
         };
 
@@ -65,6 +65,8 @@ impl TagKeeper {
             self.derived = (self.sources.derived_columns)(catalog);
             self.derived.extend(inherited_columns(catalog));
             self.derived.sort_unstable();
+
+            self.kept.follow_names(catalog);
             self.inherit(&before, &guess_successors(&before.catalog, catalog, before.ids));
         }
         self.apply(catalog, sampler, findings);
@@ -79,18 +81,18 @@ impl TagKeeper {
         }
     }
 
-    /// Names the sources of derived columns in the `findings` for the latest catalog, so that the next edge knows them.
-    pub(super) fn add_sources(&self, catalog: &Catalog, findings: &mut [ColumnClassification]) {
+    /// Describes the latest catalog in its `findings`, so that the next edge can tell what has changed.
+    pub(super) fn describe_schema(&self, catalog: &Catalog, findings: &mut [ColumnClassification]) {
         reported_schema::add_sources(findings, &self.derived, catalog);
+        reported_schema::add_definitions(findings, catalog);
     }
 
-    fn state_of_view(&self, view: &DatabaseView, latest_sample: u64) -> EarlierState {
+    fn state_of_view(&self, view: &DatabaseView) -> EarlierState {
         EarlierState {
             catalog: Arc::clone(&view.catalog),
             findings: Arc::clone(&view.findings),
             derived: self.derived.clone(),
             ids: self.sources.ids,
-            latest_sample,
         }
     }
 
@@ -105,7 +107,6 @@ impl TagKeeper {
             catalog: Arc::new(catalog),
             findings: Arc::new(configured),
             ids: ObjectIds::ByName,
-            latest_sample: 0,
         }
     }
 
@@ -118,7 +119,7 @@ impl TagKeeper {
         let tagged =
             add_sensitive_user_columns(&before.catalog, &known, &before.derived, |_| false, vec![]);
         let sensitive = SensitiveColumns::new(tagged);
-        self.kept.inherit(successors, before.latest_sample, &before.catalog, &sensitive);
+        self.kept.inherit(successors, &before.catalog, &sensitive);
     }
 
     fn apply(
@@ -138,6 +139,4 @@ struct EarlierState {
     findings: Arc<Vec<ColumnClassification>>,
     derived: Vec<DerivedColumn>,
     ids: ObjectIds,
-    /// The number of the latest sample that may be older than the change.
-    latest_sample: u64,
 }

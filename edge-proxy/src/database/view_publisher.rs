@@ -77,7 +77,7 @@ impl ViewPublisher {
         self.tag_keeper.add_kept_tags(previous.as_deref(), &catalog, &self.sampler, &mut findings);
         // A column that a foreign key links to a sensitive column is sensitive too.
         propagate_tags(&mut findings, &catalog);
-        self.tag_keeper.add_sources(&catalog, &mut findings);
+        self.tag_keeper.describe_schema(&catalog, &mut findings);
 
         // A new revision can still have the same findings. That must not create a new view, which
         // would invalidate the results cached for the old one.

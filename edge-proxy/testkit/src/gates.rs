@@ -92,6 +92,7 @@ pub fn classified(relation: &str, column: &str, tag: Option<&str>) -> ColumnClas
         tag: tag.map(|t| t.parse().expect("tag")),
         other_tags: [].into(),
         filled_from: [].into(),
+        definition: None,
         keys: Default::default(),
         confidence_percent: 99,
         reason: String::new(),

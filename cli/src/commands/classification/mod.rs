@@ -70,6 +70,8 @@ fn classification_row(classification: v1::ColumnClassification) -> Value {
         other_tags,
         harmless_keys,
         filled_from: _,
+        position: _,
+        type_category: _,
         source: _,
     } = classification;
 

@@ -126,6 +126,7 @@ mod tests {
             tag: tag.map(|tag| tag.parse().expect("a tag")),
             other_tags: [].into(),
             filled_from: [].into(),
+            definition: None,
             keys: Default::default(),
             confidence_percent: 100,
             reason: String::new(),

@@ -21,6 +21,7 @@ fn detected(name: &str, tag: Option<&str>) -> ColumnClassification {
         tag: tag.map(|t| t.parse().expect("tag")),
         other_tags: [].into(),
         filled_from: [].into(),
+        definition: None,
         keys: Default::default(),
         confidence_percent: 90,
         reason: "name".into(),

@@ -71,6 +71,7 @@ fn propagated_tags_for(
                 tag: tag.map(|(_, tag)| tag.parse().expect("a tag")),
                 other_tags: [].into(),
                 filled_from: [].into(),
+                definition: None,
                 keys: Default::default(),
                 confidence_percent: 90,
                 reason: "found".into(),

@@ -1,15 +1,17 @@
-//! Tests the guesses about renamed columns, on an engine that identifies them only by name.
+//! Tests the guesses about renamed columns on an engine that identifies them only by name, and the end of a kept tag.
 
+use writ_decision::kept_tags::{ColumnEvidence, KeptTags};
 use writ_decision::successors::{ObjectIds, guess_successors};
-use writ_model::{Catalog, Column, Relation, RelationKind};
+use writ_model::config::{ClassificationSource, ColumnClassification};
+use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
 /// Returns a catalog with one table, whose columns are numbered from 1.
 fn catalog(oid: u32, names: &str) -> Catalog {
     let column = |(name, number): (&str, i16)| Column {
         number,
         name: name.into(),
-        type_name: "int".into(),
-        type_category: 'N',
+        type_name: if name.ends_with("_text") { "text" } else { "int" }.into(),
+        type_category: if name.ends_with("_text") { 'S' } else { 'N' },
         not_null: false,
         generated: false,
     };
@@ -42,7 +44,10 @@ fn the_successors_of_a_renamed_column_are_guessed() {
         (SAME_TABLE, "amount id floor", vec![1]),
         (SAME_TABLE, "id floor added", vec![3]),
         (SAME_TABLE, "id added amount floor", vec![2, 3]),
-        (SAME_TABLE, "id added salary floor", vec![]),
+        (SAME_TABLE, "id former floor salary", vec![2]),
+        (SAME_TABLE, "id salary added floor", vec![]),
+        (SAME_TABLE, "id amount_text floor", vec![2]),
+        (SAME_TABLE, "id floor added_text", vec![]),
         (SAME_TABLE, "id floor", vec![]),
         (NEW_TABLE, "id salary floor", vec![2]),
         (NEW_TABLE, "id added floor salary", vec![4]),
@@ -52,5 +57,50 @@ fn the_successors_of_a_renamed_column_are_guessed() {
         let successors = guess_successors(&before, &catalog(oid, columns), ObjectIds::ByName);
         let of_salary = successors.iter().filter(|it| it.from.column == SALARY);
         assert_eq!(Vec::from_iter(of_salary.map(|it| it.column.column)), expected, "{columns}");
+    }
+}
+
+#[test]
+fn a_table_may_have_been_renamed_although_its_name_remains() {
+    let before = catalog(20_000, "id salary floor");
+    let archive = catalog(20_001, "id salary floor");
+    let now = Catalog::new(0, [before.relations(), archive.relations()].concat(), vec![]);
+
+    assert_eq!(guess_successors(&before, &now, ObjectIds::ByName).len(), 3);
+    assert_eq!(guess_successors(&before, &now, ObjectIds::Stable), []);
+}
+
+#[test]
+fn only_a_weak_tag_of_a_small_table_ends_at_a_restart() {
+    let catalog = catalog(20_000, "id amount");
+    let column =
+        ColumnRef { schema: "app".into(), relation: "table_20000".into(), column: "amount".into() };
+    let harmless = ColumnClassification {
+        column,
+        tag: None,
+        other_tags: [].into(),
+        filled_from: [].into(),
+        definition: None,
+        keys: Default::default(),
+        confidence_percent: 90,
+        reason: String::new(),
+        source: ClassificationSource::Detected,
+    };
+
+    for (confidence_percent, has_few_rows, is_kept) in
+        [(50, true, false), (50, false, true), (90, true, true)]
+    {
+        let tag = "pii.email".parse().ok();
+        let reported = ColumnClassification { tag, confidence_percent, ..harmless.clone() };
+        let mut kept = KeptTags::from_reports(&[reported], &catalog);
+        kept.forget_refuted(&catalog, |_| Some(ColumnEvidence { has_few_rows, looks_new: false }));
+
+        // Emptying the table later changes nothing.
+        let empty = ColumnEvidence { has_few_rows: true, looks_new: true };
+        kept.forget_refuted(&catalog, |_| Some(empty));
+
+        let mut findings = [harmless.clone()];
+        kept.add_to_findings(&mut findings);
+        assert_eq!(findings[0].tag.is_some(), is_kept, "{confidence_percent}, {has_few_rows}");
     }
 }

@@ -39,6 +39,7 @@ fn column_override(column: &str, tag: Option<&str>) -> ColumnClassification {
         tag: tag.map(|tag| tag.parse::<Tag>().expect("a tag")),
         other_tags: [].into(),
         filled_from: [].into(),
+        definition: None,
         keys: Default::default(),
         confidence_percent: 100,
         reason: String::new(),

@@ -90,8 +90,8 @@ struct TableFindings {
     outcome: SampleOutcome,
     schedule: SampleSchedule,
     findings: Vec<ColumnClassification>,
-    /// The revision of the findings that this sample led to. It is 0 if the sample could not be read.
-    revision: u64,
+    /// False if the sample could not be read. The other fields can then come from an earlier one.
+    was_read: bool,
     /// The numbers of the columns that had the same value in all sampled rows.
     uniform_columns: BTreeSet<i16>,
 }
@@ -253,6 +253,7 @@ fn classify_unsampled_column(
         tag: closed.then(|| UNCLASSIFIED.parse().ok()).flatten(),
         other_tags: [].into(),
         filled_from: [].into(),
+        definition: None,
         keys: Default::default(),
         confidence_percent: 0,
         reason: "not sampled yet".to_owned(),
@@ -360,9 +361,6 @@ impl DatabaseFindings {
     }
 
     fn record_sample(&mut self, oid: u32, mut examined: TableFindings) {
-        if !examined.outcome.needs_retry() {
-            examined.revision = self.revision + 1;
-        }
         if let Some(before) = self.by_table.remove(&oid) {
             examined = match self.maybe_grown.remove(&oid) && examined.outcome.needs_retry() {
                 true => examined.with_earlier_tags(&before),
@@ -385,13 +383,13 @@ impl DatabaseFindings {
     ) -> Option<ColumnEvidence> {
         let table = self.by_table.get(&column.relation)?;
         let relation = catalog.relation_by_oid(column.relation)?;
-        if table.revision == 0 || !table.matches_table_definition(relation) {
+        if !table.was_read || !table.matches_table_definition(relation) {
             return None;
         }
         Some(ColumnEvidence {
-            sample: table.revision,
-            is_table_empty: table.outcome == SampleOutcome::Empty,
-            is_uniform: table.uniform_columns.contains(&column.column),
+            has_few_rows: table.schedule.row_count_at_sample() < CONCLUSIVE_SAMPLE_ROWS_MIN,
+            looks_new: table.outcome == SampleOutcome::Empty
+                || table.uniform_columns.contains(&column.column),
         })
     }
 
@@ -597,7 +595,7 @@ async fn classify_sample(
         outcome,
         schedule,
         findings,
-        revision: 0,
+        was_read: !outcome.needs_retry(),
         uniform_columns: uniform_columns(relation, rows),
     })
 }

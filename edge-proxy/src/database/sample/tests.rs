@@ -45,7 +45,7 @@ fn table_findings(relation: &Relation, outcome: SampleOutcome, tag: Option<&str>
         outcome,
         schedule: SampleSchedule::new(TableRowStats::default(), 200),
         findings: relation.columns.iter().map(finding).collect(),
-        revision: 0,
+        was_read: true,
         uniform_columns: BTreeSet::new(),
     }
 }
@@ -142,6 +142,7 @@ async fn columns_of_an_unreadable_table_are_tagged_unclassified() {
             tag: None,
             other_tags: [].into(),
             filled_from: [].into(),
+            definition: None,
             keys: Default::default(),
             confidence_percent: 90,
             reason: String::new(),

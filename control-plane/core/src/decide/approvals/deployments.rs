@@ -349,6 +349,7 @@ fn tag_copies(
             tag: Some(tag),
             other_tags: [].into(),
             filled_from: [].into(),
+            definition: None,
             keys: Default::default(),
             confidence_percent: 100,
             reason: format!("deployment {id} filled it with the values of a sensitive column"),

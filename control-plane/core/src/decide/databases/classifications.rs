@@ -118,7 +118,7 @@ pub(crate) fn adopt_sensitive_tags(
         if entry.source == ClassificationSource::Override {
             events.push(Event::ClassificationOverridden {
                 database: database.clone(),
-                classification: entry.clone(),
+                classification: ColumnClassification { definition: None, ..entry.clone() },
             });
         } else {
             detected.push(entry.clone());
@@ -254,6 +254,7 @@ fn override_events(
         tag: tag.cloned(),
         other_tags: [].into(),
         filled_from: [].into(),
+        definition: None,
         keys: Default::default(),
         confidence_percent: 100,
         reason: reason.to_owned(),

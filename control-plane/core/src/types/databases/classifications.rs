@@ -31,10 +31,14 @@ impl ClassifiedColumns {
     /// Returns one classification per column, preferring overrides.
     #[must_use]
     pub fn effective_classifications(&self) -> Vec<ColumnClassification> {
-        let both = self.detected.iter().chain(self.overrides.iter());
-        let by_column: BTreeMap<&ColumnRef, &ColumnClassification> =
-            both.map(|c| (&c.column, c)).collect();
-        by_column.into_values().cloned().collect()
+        let mut by_column: BTreeMap<&ColumnRef, ColumnClassification> =
+            self.detected.iter().map(|entry| (&entry.column, entry.clone())).collect();
+
+        for entry in self.overrides.iter() {
+            let definition = by_column.get(&entry.column).and_then(|detected| detected.definition);
+            by_column.insert(&entry.column, ColumnClassification { definition, ..entry.clone() });
+        }
+        by_column.into_values().collect()
     }
 
     /// Returns each column's sensitivity, and whether outsiders write it. As at an edge, an override

@@ -69,6 +69,7 @@ pub(super) fn populated_world() -> World {
         tag: tag.map(|it| it.parse().expect("tag")),
         other_tags: [].into(),
         filled_from: [].into(),
+        definition: None,
         keys: Default::default(),
         confidence_percent: 90,
         reason: String::new(),

@@ -49,6 +49,7 @@ fn classification(
         tag: tag.map(|t| t.parse().expect("tag")),
         other_tags: [].into(),
         filled_from: [].into(),
+        definition: None,
         keys: Default::default(),
         confidence_percent: 90,
         reason: String::new(),

@@ -166,6 +166,7 @@ fn email_classifier(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
                 .then(|| "pii.email".parse().expect("a tag")),
             other_tags: [].into(),
             filled_from: [].into(),
+            definition: None,
             keys: Default::default(),
             confidence_percent: 90,
             reason: "has an @".to_owned(),
