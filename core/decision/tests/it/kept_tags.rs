@@ -50,7 +50,8 @@ fn the_successors_of_a_renamed_column_are_guessed() {
         (SAME_TABLE, "id floor added_text", vec![]),
         (SAME_TABLE, "id floor", vec![]),
         (NEW_TABLE, "id salary floor", vec![2]),
-        (NEW_TABLE, "id added floor salary", vec![4]),
+        (NEW_TABLE, "id floor added salary", vec![4]),
+        (NEW_TABLE, "id former floor salary", vec![4, 2]),
         (NEW_TABLE, "id amount floor", vec![2]),
         (NEW_TABLE, "id total weight", vec![]),
     ] {
