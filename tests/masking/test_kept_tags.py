@@ -124,21 +124,49 @@ def test_tags_outlast_swaps_rotations_and_detached_partitions(new_dev, is_edge_d
 
 
 def test_a_tag_outlasts_a_swap_in_several_steps(dev):
-    dev.direct("CREATE TABLE wages AS SELECT n AS id, 50000 + n AS salary FROM generate_series(1, 200) n")
-    until("the report", lambda: classification(dev, "public.wages.salary") not in (None, "harmless"), interval=0.3)
+    dev.direct("CREATE TABLE roster AS SELECT n AS id, 50000 + n AS salary FROM generate_series(1, 200) n")
+    until("the report", lambda: classification(dev, "public.roster.salary") not in (None, "harmless"), interval=0.3)
 
     for sql, column, is_reported in [
-        ("ALTER TABLE wages RENAME salary TO n", "wages.n", True),
-        ("CREATE TABLE draft AS SELECT *, 1 AS version FROM wages; CREATE TABLE spare AS TABLE draft", "spare.n", True),
-        ("DROP TABLE wages", "wages.n", False),
-        ("ALTER TABLE draft RENAME TO wages", "draft.n", False),
+        ("ALTER TABLE roster RENAME salary TO n", "roster.n", True),
+        ("CREATE TABLE draft AS SELECT *, 1 AS version FROM roster; CREATE TABLE spare AS TABLE draft", "spare.n", True),
+        ("DROP TABLE roster", "roster.n", False),
+        ("ALTER TABLE draft RENAME TO roster", "draft.n", False),
     ]:
         dev.direct(sql)
         until(sql, lambda: (classification(dev, f"public.{column}") is not None) == is_reported, interval=0.3)
 
     # `spare` is the control: it has the same values, but has not taken the name.
     until("the control", lambda: outcome(dev, "SELECT n FROM spare WHERE id = 1") == SALARY)
-    assert outcome(dev, "SELECT id, n FROM wages WHERE id = 1") == "1|"
+    assert outcome(dev, "SELECT id, n FROM roster WHERE id = 1") == "1|"
+
+    dev.direct("ALTER TABLE roster ADD wide bigint; UPDATE roster SET wide = n")
+    until("the copy", lambda: classification(dev, "public.roster.wide") == "harmless", interval=0.3)
+    dev.direct("ALTER TABLE roster RENAME n TO n_old; ALTER TABLE roster RENAME wide TO n")
+    until("the swap", lambda: classification(dev, "public.roster.n_old") is not None, interval=0.3)
+    assert outcome(dev, "SELECT id, n, n_old FROM roster WHERE id = 1") == "1||"
+
+
+def test_the_first_rows_correct_a_guess_about_an_empty_table(dev):
+    dev.direct("CREATE TABLE jobs (mobile text); CREATE TABLE drafts (mobile text)")
+    until("the guess", lambda: classification(dev, "public.drafts.mobile") == "pii.phone", interval=0.3)
+    dev.stop()
+    dev.start()
+    dev.direct("ALTER TABLE drafts RENAME TO tasks")
+    until("the rename", lambda: classification(dev, "public.tasks.mobile") == "pii.phone", interval=0.3)
+
+    for table in "jobs", "tasks":
+        dev.direct(f"INSERT INTO {table} SELECT (ARRAY['android', 'tablet', 'none'])[n % 3 + 1] FROM generate_series(1, 200) n")
+        until(table, lambda: classification(dev, f"public.{table}.mobile") == "harmless", 90, 0.3)
+
+
+def test_a_rebuilt_table_keeps_the_harmless_keys_of_its_documents(dev):
+    dev.direct("CREATE TABLE scores AS SELECT id, jsonb_build_object('risk', id % 9, 'email', email, 'ssn', ssn) AS body FROM customers")
+    until("the key", lambda: outcome(dev, "SELECT body->>'risk' FROM scores WHERE id = 1") == "1", interval=0.3)
+
+    dev.direct("CREATE TABLE clean AS SELECT id, body - 'ssn' AS body, 1 AS version FROM scores; DROP TABLE scores; ALTER TABLE clean RENAME TO scores")
+    until("the report", lambda: classification(dev, "public.scores.version") == "harmless", interval=0.3)
+    until("the key", lambda: outcome(dev, "SELECT body->>'risk' FROM scores WHERE id = 1") == "1", interval=0.3)
 
 
 def test_a_copy_keeps_its_tag_when_its_source_is_emptied(dev):

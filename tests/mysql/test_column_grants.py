@@ -303,3 +303,28 @@ def test_a_take_over_resets_the_accounts_that_the_edge_created(dev, root):
     finally:
         root.rows("REVOKE CREATE USER ON *.* FROM app")
         use_policy(dev, "")
+
+
+@pytest.mark.parametrize("change, expected", [
+    ("DROP visits, RENAME COLUMN salary TO visits", "0"),
+    ("RENAME COLUMN visits TO visits_old, RENAME COLUMN salary TO visits", "0"),
+    ("RENAME COLUMN visits TO salary, RENAME COLUMN salary TO visits", "0"),
+    # The control gives the same table as the first change.
+    ("DROP salary", "301"),
+])
+def test_a_column_that_takes_a_granted_name_keeps_its_mask(dev, change, expected):
+    table = f"guests_{len(change)}"
+    rows = " UNION ALL ".join(f"SELECT {n} AS id, {50000 + n} AS salary, {300 + n} AS visits" for n in range(30))
+    direct(dev, f"CREATE TABLE {table} (id int PRIMARY KEY, salary int, visits int) AS {rows}")
+
+    def first_row(columns):
+        with connect(dev) as dana:
+            reply = dana.query(f"SELECT {columns} FROM {table} WHERE id = 1")
+        return reply.rows and reply.rows[0]
+
+    until("the new table", lambda: first_row("salary, visits") == ("0", "301"), interval=0.2)
+    direct(dev, f"ALTER TABLE {table} {change}, ADD done char(1) DEFAULT 'y'")
+    until("the new sample", lambda: first_row("done") == ("y",), interval=0.2)
+
+    assert first_row("visits") == (expected,)
+    until("the grants", lambda: ("visits" in readable(dev, "app_writer", table)) == (expected != "0"), interval=0.2)

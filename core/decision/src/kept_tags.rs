@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use writ_model::config::{CONCLUSIVE_PERCENT_MIN, ClassificationSource, ColumnClassification};
 use writ_model::lineage::{DerivedColumn, SourceColumn};
-use writ_model::mask::{DocumentKeys, UNCLASSIFIED};
+use writ_model::mask::UNCLASSIFIED;
 use writ_model::{Catalog, ColumnRef, Tag};
 use writ_policy::ColumnSensitivity;
 
@@ -23,6 +23,8 @@ const FORMER_NAMES_MAX: usize = 4_096;
 #[derive(Debug, Default)]
 pub struct KeptTags {
     columns: HashMap<SourceColumn, KeptTag>,
+    /// The tags of the columns whose names other columns may have taken. They apply until the next sample decides.
+    suspected: HashMap<SourceColumn, ColumnClassification>,
     /// The tags of names that no column has any more, oldest first. A migration can give such a name to a copy later.
     former_names: VecDeque<ColumnClassification>,
 }
@@ -41,6 +43,8 @@ enum TagDoubt {
     NewColumn,
     /// The classifier had little confidence, perhaps because it had few rows.
     WeakFinding,
+    /// The column takes over a weak tag, which may be only a guess from a name.
+    WeakOrigin,
 }
 
 /// What a sample of a table, in its current form, has shown of one column.
@@ -48,8 +52,12 @@ enum TagDoubt {
 pub struct ColumnEvidence {
     /// True if the table had too few rows for a lasting classification.
     pub has_few_rows: bool,
-    /// True if the table was empty, or if all rows had the same value, as they do in a column that was just added.
-    pub looks_new: bool,
+    /// True if the table had no rows.
+    pub is_table_empty: bool,
+    /// True if all rows had the same value, as they do in a column that was just added.
+    pub is_uniform: bool,
+    /// True if its values are those that another column had in the previous sample.
+    pub has_moved_values: bool,
 }
 
 impl KeptTags {
@@ -77,76 +85,91 @@ impl KeptTags {
         kept
     }
 
-    /// Gives the `column` of each successor the tags that its `from` had in the catalog `before`.
+    /// Gives the `column` of each successor the tags that its `from` had in the catalog `before`. `findings_before` has
+    /// the classifications of that catalog.
     pub fn inherit(
         &mut self,
         successors: &[Successor],
         before: &Catalog,
+        findings_before: &[ColumnClassification],
         sensitive_before: &SensitiveColumns,
     ) {
+        let findings: HashMap<&ColumnRef, &ColumnClassification> =
+            findings_before.iter().map(|finding| (&finding.column, finding)).collect();
+
         for &Successor { column, from, succession } in successors {
             let Some(old_name) = resolve_column_name(before, from) else { continue };
             let old_tags = sensitive_before.tags(&old_name).iter().filter(|tag| is_specific(tag));
-            let tags = old_tags.cloned().collect();
-            self.keep(column, old_name, tags, succession);
-        }
-    }
-
-    /// Adds `tags`, which come from the column `old_name`, to the kept tags of `column`.
-    fn keep(
-        &mut self,
-        column: SourceColumn,
-        old_name: ColumnRef,
-        mut tags: BTreeSet<Tag>,
-        succession: Succession,
-    ) {
-        if tags.is_empty() {
-            return;
-        }
-
-        // A weaker guess must not make an earlier tag easier to refute.
-        let earlier = self.columns.get(&column);
-        tags.extend(earlier.iter().flat_map(|it| tags_of(&it.entry)).cloned());
-        let doubt = match succession {
-            Succession::PerhapsRenamed => earlier.map_or(Some(TagDoubt::NewColumn), |it| it.doubt),
-            Succession::Same | Succession::Renamed => None,
-        };
-
-        let reason = match succession {
-            Succession::Same => "it was filled from a sensitive column".to_owned(),
-            Succession::Renamed | Succession::PerhapsRenamed => {
-                format!("it may have the data of {}.{}", old_name.relation, old_name.column)
+            let mut tags: BTreeSet<Tag> = old_tags.cloned().collect();
+            if tags.is_empty() {
+                continue;
             }
-        };
-        let entry = ColumnClassification {
-            column: old_name,
-            tag: tags.pop_last(),
-            other_tags: tags,
-            filled_from: [].into(),
-            definition: None,
-            keys: DocumentKeys::default(),
-            confidence_percent: CONCLUSIVE_PERCENT_MIN,
-            reason,
-            source: ClassificationSource::Detected,
-        };
-        self.columns.insert(column, KeptTag { entry, doubt });
+
+            // The finding's keys and confidence apply only if no override or trigger has added a tag.
+            let finding = findings.get(&old_name);
+            let finding = finding.filter(|it| BTreeSet::from_iter(tags_of(it).cloned()) == tags);
+            let is_weak = finding.is_some_and(|it| it.confidence_percent < CONCLUSIVE_PERCENT_MIN);
+            let doubt = match succession {
+                Succession::PerhapsRenamed => Some(TagDoubt::NewColumn),
+                Succession::PerhapsOverwritten => None,
+                Succession::Same | Succession::Renamed => is_weak.then_some(TagDoubt::WeakOrigin),
+            };
+
+            let reason = match succession {
+                Succession::Same => "it was filled from a sensitive column".to_owned(),
+                Succession::Renamed
+                | Succession::PerhapsRenamed
+                | Succession::PerhapsOverwritten => {
+                    format!("it may have the data of {}.{}", old_name.relation, old_name.column)
+                }
+            };
+            let entry = ColumnClassification {
+                tag: tags.pop_last(),
+                other_tags: tags,
+                filled_from: [].into(),
+                definition: None,
+                keys: finding.map(|it| it.keys.clone()).unwrap_or_default(),
+                confidence_percent: CONCLUSIVE_PERCENT_MIN,
+                reason,
+                source: ClassificationSource::Detected,
+                column: old_name,
+            };
+            if succession == Succession::PerhapsOverwritten {
+                add_tags(self.suspected.entry(column).or_insert_with(|| entry.clone()), &entry);
+            } else {
+                self.keep(column, KeptTag { entry, doubt });
+            }
+        }
     }
 
-    /// Remembers the kept tags of the names that `catalog` no longer has, and restores those of the names that are back.
-    /// Call this for each new catalog, before [`Self::inherit`].
+    /// Adds `new` to the kept tags of `column`.
+    fn keep(&mut self, column: SourceColumn, mut new: KeptTag) {
+        if let Some(earlier) = self.columns.get(&column) {
+            add_tags(&mut new.entry, &earlier.entry);
+
+            // A weaker guess must not make an earlier tag easier to refute.
+            if new.doubt.is_some() {
+                new.doubt = earlier.doubt;
+            }
+        }
+        self.columns.insert(column, new);
+    }
+
+    /// Remembers the kept tags of the names that their columns no longer have in `catalog`, and gives them to the columns
+    /// that have taken such a name. Call this for each new catalog, before [`Self::inherit`].
     pub fn follow_names(&mut self, catalog: &Catalog) {
-        let certain = self.columns.values().filter(|kept| kept.doubt.is_none());
-        let unnamed =
-            certain.filter(|it| resolve_source_column(catalog, &it.entry.column).is_none());
-        self.former_names.extend(unnamed.map(|kept| kept.entry.clone()));
+        for (column, kept) in &self.columns {
+            let has_name = resolve_source_column(catalog, &kept.entry.column) == Some(*column);
+            if !has_name && kept.doubt.is_none() {
+                self.former_names.push_back(kept.entry.clone());
+            }
+        }
 
         for entry in std::mem::take(&mut self.former_names) {
-            let Some(column) = resolve_source_column(catalog, &entry.column) else {
-                self.former_names.push_back(entry);
-                continue;
-            };
-            let tags = tags_of(&entry).cloned().collect();
-            self.keep(column, entry.column, tags, Succession::Renamed);
+            match resolve_source_column(catalog, &entry.column) {
+                Some(column) => self.keep(column, KeptTag { entry, doubt: None }),
+                None => self.former_names.push_back(entry),
+            }
         }
 
         let excess = self.former_names.len().saturating_sub(FORMER_NAMES_MAX);
@@ -159,13 +182,27 @@ impl KeptTags {
         catalog: &Catalog,
         evidence: impl Fn(SourceColumn) -> Option<ColumnEvidence>,
     ) {
+        for (column, mut entry) in std::mem::take(&mut self.suspected) {
+            let Some(name) = resolve_column_name(catalog, column) else { continue };
+            entry.column = name;
+
+            match evidence(column) {
+                None => drop(self.suspected.insert(column, entry)),
+                Some(found) if found.has_moved_values => {
+                    self.keep(column, KeptTag { entry, doubt: None })
+                }
+                Some(_) => {}
+            }
+        }
+
         self.columns.retain(|column, kept| {
             let Some(name) = resolve_column_name(catalog, *column) else { return false };
             kept.entry.column = name;
 
             let Some(found) = evidence(*column) else { return true };
             match kept.doubt.take() {
-                Some(TagDoubt::NewColumn) => !found.looks_new,
+                Some(TagDoubt::NewColumn) => !found.is_table_empty && !found.is_uniform,
+                Some(TagDoubt::WeakOrigin) => !found.is_table_empty,
                 Some(TagDoubt::WeakFinding) => !found.has_few_rows,
                 None => true,
             }
@@ -174,8 +211,9 @@ impl KeptTags {
 
     /// Adds the kept tags to `findings`, under the names of the catalog that [`Self::forget_refuted`] has last seen.
     pub fn add_to_findings(&self, findings: &mut [ColumnClassification]) {
+        let entries = self.suspected.values().chain(self.columns.values().map(|kept| &kept.entry));
         let by_name: HashMap<&ColumnRef, &ColumnClassification> =
-            self.columns.values().map(|kept| (&kept.entry.column, &kept.entry)).collect();
+            entries.map(|entry| (&entry.column, entry)).collect();
 
         for finding in findings {
             let Some(&kept) = by_name.get(&finding.column) else { continue };
@@ -184,16 +222,21 @@ impl KeptTags {
                 continue;
             }
 
-            let found: BTreeSet<Tag> = tags_of(finding).cloned().collect();
-            let missing: Vec<Tag> =
-                tags_of(kept).filter(|tag| !found.contains(tag)).cloned().collect();
-            // The data of a kept tag can be under any key.
-            if !missing.is_empty() && kept.keys.has_no_harmless_key() {
-                finding.keys = DocumentKeys::default();
-            }
-            finding.other_tags.extend(missing);
+            add_tags(finding, kept);
+            finding.confidence_percent = finding.confidence_percent.max(kept.confidence_percent);
         }
     }
+}
+
+/// Adds to `entry` the tags of `other` that it lacks. Their data can be under any key that `other` does not show.
+fn add_tags(entry: &mut ColumnClassification, other: &ColumnClassification) {
+    let own: BTreeSet<Tag> = tags_of(entry).cloned().collect();
+    let missing: Vec<Tag> = tags_of(other).filter(|tag| !own.contains(tag)).cloned().collect();
+
+    if !missing.is_empty() {
+        entry.keys.harmless.retain(|key| other.keys.harmless.contains(key));
+    }
+    entry.other_tags.extend(missing);
 }
 
 fn is_specific(tag: &Tag) -> bool {

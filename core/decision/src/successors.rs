@@ -33,6 +33,8 @@ pub enum Succession {
     Renamed,
     /// It appeared while the other column disappeared or moved.
     PerhapsRenamed,
+    /// Its name is not new, but the other column disappeared or moved. Only their values can show a rename.
+    PerhapsOverwritten,
 }
 
 /// What the IDs in two catalogs tell.
@@ -94,7 +96,8 @@ pub fn guess_successors(before: &Catalog, now: &Catalog, ids: ObjectIds) -> Vec<
         match (same_table, ids) {
             (Some(old_table), ObjectIds::Stable) => add(old_table, changed_by_id(old_table, table)),
             (Some(old_table), ObjectIds::ByName) => {
-                add(old_table, renamed_columns(old_table, table))
+                add(old_table, renamed_columns(old_table, table));
+                add(old_table, reused_names(old_table, table));
             }
             (None, _) => {}
         }
@@ -115,15 +118,12 @@ pub fn guess_successors(before: &Catalog, now: &Catalog, ids: ObjectIds) -> Vec<
                 add(other, renamed);
                 continue;
             }
-            if !has_same_columns(other, table) {
-                continue;
-            }
 
             // Without stable IDs, `other` may have got any name, and a new table its old one.
             let may_be_renamed = ids == ObjectIds::ByName && unrelated_count < UNRELATED_TABLES_MAX;
-            if has_related_name(other, table) {
+            if has_related_name(other, table) && is_alike(other, table) {
                 add(other, namesakes(other, table));
-            } else if may_be_renamed {
+            } else if may_be_renamed && has_same_columns(other, table) {
                 unrelated_count += 1;
                 add(other, namesakes(other, table));
             }
@@ -151,7 +151,8 @@ fn has_related_name(one: &Relation, other: &Relation) -> bool {
 
 /// Returns false for the columns that most tables have.
 fn is_telling(column: &&Column) -> bool {
-    !matches!(column.name.as_str(), "id" | "name") && !column.name.ends_with("_at")
+    let name = column.name.as_str();
+    !matches!(name, "id" | "name") && !name.ends_with("_at") && !name.ends_with("_id")
 }
 
 fn has_same_columns(one: &Relation, other: &Relation) -> bool {
@@ -229,6 +230,26 @@ fn renamed_columns<'r>(before: &'r Relation, now: &'r Relation) -> Vec<ColumnPai
                 pairs.push((old, new, Succession::PerhapsRenamed));
             }
         }
+    }
+    pairs
+}
+
+/// Returns the pairs of an old column and a column whose name it may have taken. `DROP b, RENAME a TO b` gives the same
+/// table as `DROP a`.
+fn reused_names<'r>(before: &'r Relation, now: &'r Relation) -> Vec<ColumnPair<'r>> {
+    if before.columns == now.columns {
+        return Vec::new();
+    }
+    let survivors: Vec<&Column> =
+        now.columns.iter().filter(|new| before.column(&new.name).is_some()).collect();
+    let old_order = before.columns.iter().filter(|old| now.column(&old.name).is_some());
+    let is_reordered = !old_order.map(|it| &it.name).eq(survivors.iter().map(|it| &it.name));
+
+    let mut pairs = Vec::new();
+    for old in before.columns.iter().filter(|old| is_reordered || now.column(&old.name).is_none()) {
+        let others =
+            survivors.iter().filter(|it| it.name != old.name && it.type_name == old.type_name);
+        pairs.extend(others.map(|new| (old, *new, Succession::PerhapsOverwritten)));
     }
     pairs
 }

@@ -119,7 +119,7 @@ impl TagKeeper {
         let tagged =
             add_sensitive_user_columns(&before.catalog, &known, &before.derived, |_| false, vec![]);
         let sensitive = SensitiveColumns::new(tagged);
-        self.kept.inherit(successors, &before.catalog, &sensitive);
+        self.kept.inherit(successors, &before.catalog, &before.findings, &sensitive);
     }
 
     fn apply(

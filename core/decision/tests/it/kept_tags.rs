@@ -1,7 +1,7 @@
 //! Tests the guesses about renamed columns on an engine that identifies them only by name, and the end of a kept tag.
 
 use writ_decision::kept_tags::{ColumnEvidence, KeptTags};
-use writ_decision::successors::{ObjectIds, guess_successors};
+use writ_decision::successors::{ObjectIds, Succession, guess_successors};
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
@@ -56,7 +56,9 @@ fn the_successors_of_a_renamed_column_are_guessed() {
         (NEW_TABLE, "id total weight", vec![]),
     ] {
         let successors = guess_successors(&before, &catalog(oid, columns), ObjectIds::ByName);
-        let of_salary = successors.iter().filter(|it| it.from.column == SALARY);
+        let of_salary = successors.iter().filter(|it| {
+            it.from.column == SALARY && it.succession != Succession::PerhapsOverwritten
+        });
         assert_eq!(Vec::from_iter(of_salary.map(|it| it.column.column)), expected, "{columns}");
     }
 }
@@ -94,10 +96,16 @@ fn only_a_weak_tag_of_a_small_table_ends_at_a_restart() {
         let tag = "pii.email".parse().ok();
         let reported = ColumnClassification { tag, confidence_percent, ..harmless.clone() };
         let mut kept = KeptTags::from_reports(&[reported], &catalog);
-        kept.forget_refuted(&catalog, |_| Some(ColumnEvidence { has_few_rows, looks_new: false }));
+        let first = ColumnEvidence {
+            has_few_rows,
+            is_table_empty: false,
+            is_uniform: false,
+            has_moved_values: false,
+        };
+        kept.forget_refuted(&catalog, |_| Some(first));
 
         // Emptying the table later changes nothing.
-        let empty = ColumnEvidence { has_few_rows: true, looks_new: true };
+        let empty = ColumnEvidence { has_few_rows: true, is_table_empty: true, ..first };
         kept.forget_refuted(&catalog, |_| Some(empty));
 
         let mut findings = [harmless.clone()];

@@ -1,6 +1,7 @@
 //! Samples a few values of each column for the classifier, and keeps the findings.
 
 pub(crate) mod empty_columns;
+mod value_digests;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +16,7 @@ use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
+use self::value_digests::ValueDigests;
 use super::table_growth::{CONCLUSIVE_SAMPLE_ROWS_MIN, RowCounts, SampleSchedule, TableRowStats};
 use super::{ColumnClassifierFn, SampledColumn, TableSample};
 use crate::upstream::{ConnectTarget, ResultRow};
@@ -28,6 +30,8 @@ pub(crate) const SAMPLE_VALUE_CHARS_MAX: u32 = 2_000;
 const GROWN_TABLES_PER_ROUND_MAX: usize = 8;
 /// How many empty tables are sampled again in one round, in case the statistics missed their first rows.
 const EMPTY_TABLES_PER_ROUND_MAX: usize = 200;
+/// The highest confidence of a tag in an empty table. It is not conclusive, so that the table's first rows can correct it.
+const EMPTY_TABLE_PERCENT_MAX: u8 = 60;
 
 /// The outcome of sampling a table. Only `Rows` provides values; otherwise just the column names
 /// and types are known.
@@ -94,6 +98,10 @@ struct TableFindings {
     was_read: bool,
     /// The numbers of the columns that had the same value in all sampled rows.
     uniform_columns: BTreeSet<i16>,
+    /// The values of the latest sample that could be read.
+    values: ValueDigests,
+    /// The numbers of the columns whose values were in another column before that sample.
+    moved_columns: BTreeSet<i16>,
 }
 
 impl TableFindings {
@@ -120,6 +128,18 @@ impl TableFindings {
             None => classify_unsampled_column(relation, column, personal),
         };
         relation.columns.iter().map(now).collect()
+    }
+
+    /// Compares the values with those of an earlier result for the same table.
+    fn find_moved_columns(&mut self, before: &Self) {
+        if !self.was_read {
+            self.values.clone_from(&before.values);
+            return;
+        }
+        let numbers = self.columns.iter().map(|column| column.number);
+        self.moved_columns = numbers
+            .filter(|number| self.values.has_moved_values(*number, &before.values))
+            .collect();
     }
 
     /// Keeps only the tags from an earlier result for the same table.
@@ -362,6 +382,7 @@ impl DatabaseFindings {
 
     fn record_sample(&mut self, oid: u32, mut examined: TableFindings) {
         if let Some(before) = self.by_table.remove(&oid) {
+            examined.find_moved_columns(&before);
             examined = match self.maybe_grown.remove(&oid) && examined.outcome.needs_retry() {
                 true => examined.with_earlier_tags(&before),
                 false => examined.merge_earlier_findings(&before),
@@ -388,8 +409,9 @@ impl DatabaseFindings {
         }
         Some(ColumnEvidence {
             has_few_rows: table.schedule.row_count_at_sample() < CONCLUSIVE_SAMPLE_ROWS_MIN,
-            looks_new: table.outcome == SampleOutcome::Empty
-                || table.uniform_columns.contains(&column.column),
+            is_table_empty: table.outcome == SampleOutcome::Empty,
+            is_uniform: table.uniform_columns.contains(&column.column),
+            has_moved_values: table.moved_columns.contains(&column.column),
         })
     }
 
@@ -583,6 +605,12 @@ async fn classify_sample(
     schedule.has_empty_column =
         empty_columns::empty_column_indexes(relation, rows).iter().any(is_unmasked);
 
+    if outcome == SampleOutcome::Empty {
+        for finding in findings.iter_mut().filter(|finding| finding.tag.is_some()) {
+            finding.confidence_percent = finding.confidence_percent.min(EMPTY_TABLE_PERCENT_MAX);
+        }
+    }
+
     // The rows could not be read, and a column's name alone cannot show that it is harmless.
     if outcome.needs_retry() {
         assume_untagged_columns_are_sensitive(relation, outcome, &mut findings);
@@ -597,6 +625,8 @@ async fn classify_sample(
         findings,
         was_read: !outcome.needs_retry(),
         uniform_columns: uniform_columns(relation, rows),
+        values: ValueDigests::new(relation, rows),
+        moved_columns: BTreeSet::new(),
     })
 }
 

@@ -47,6 +47,8 @@ fn table_findings(relation: &Relation, outcome: SampleOutcome, tag: Option<&str>
         findings: relation.columns.iter().map(finding).collect(),
         was_read: true,
         uniform_columns: BTreeSet::new(),
+        values: ValueDigests::default(),
+        moved_columns: BTreeSet::new(),
     }
 }
 
