@@ -11,7 +11,7 @@ use writ_model::ColumnRef;
 use writ_model::mask::DocumentKeys;
 
 use crate::column::{has_low_cardinality, non_empty_values, percent_matching};
-use crate::detectors::{formats, person_names};
+use crate::detectors::{checksums, formats, person_names};
 use crate::tags::DataCategory;
 use crate::{ColumnFinding, ColumnSample, documents, embedded, name_hints};
 
@@ -104,7 +104,8 @@ fn add_path(keys: &mut DocumentKeys, values: PathValues, finding: &ColumnFinding
 
     let is_sensitive = tag.is_some_and(|tag| tag != DataCategory::Unclassified.as_str())
         || has_sensitive_name(&values)
-        || texts.iter().any(|text| is_sensitive_value(text));
+        || texts.iter().any(|text| is_sensitive_value(text))
+        || percent_matching(&texts, checksums::is_card_number) >= 50;
 
     // Prose and names can hold anything, unless the same few values recur.
     let words = name_hints::split_words(&values.path);

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 /// Words that introduce a version. `release` is absent, because DHCP clients release addresses.
-const VERSION_LABELS: &str = "version ver revision firmware build";
+const VERSION_LABELS: &str = "version ver revision firmware kernel build";
 /// Products in `User-Agent` headers, or the last word of their names, as in `SamsungBrowser`.
 const PRODUCTS: &str = "chrome chromium crios edg edge edga edgios opr opera firefox safari vivaldi brave whale silk \
     electron browser webkit webview version";

@@ -28,7 +28,8 @@ fn codes_numbers_and_flags_are_harmless_at_any_depth() {
 
 #[test]
 fn sensitive_and_uncertain_values_are_not_harmless() {
-    let entries: [fn(&mut Numbers) -> String; 13] = [
+    let entries: [fn(&mut Numbers) -> String; 14] = [
+        |n| format!(r#""ref": "{}""#, n.pick(&["4111111111111111", "5555555555554444"])),
         |n| format!(r#""pin": "{}""#, n.digits(4)),
         |n| format!(r#""who": "W{}""#, n.token(&BASE62[36..], 6).to_lowercase()),
         |n| {
