@@ -8,6 +8,7 @@ import urllib.parse
 
 import pytest
 
+from masking.test_extended_roles import add, psql_on
 from testkit import tools
 from testkit.dev import until
 
@@ -198,6 +199,19 @@ def test_the_remedies_give_the_main_logins_answers(dev, with_roles):
     assert dev.direct("SELECT proowner::regrole FROM pg_proc WHERE proname = 'of_superuser_f'") == "shop_app"
     copied = "SELECT note FROM notices LIMIT 1"
     assert "example" in dev.direct(copied) and "example" not in dev.psql("DEVELOPER", copied)
+
+
+def test_the_remedies_for_a_second_entry_keep_those_of_the_first(dev, with_roles):
+    own_rows = COUNT.format("own_rows")
+    expected = dev.direct(own_rows)
+    assert add(dev, "twin").returncode == 0
+    try:
+        dev.as_superuser(script_in(dev.writ("databases", "harden", "twin", "--check", token="ADMIN", check=False).stdout))
+        assert dev.direct(own_rows) == expected != "0"
+        for database in "shop", "twin":
+            until(database, lambda: psql_on(dev, database, own_rows).stdout.strip() == expected, interval=0.5)
+    finally:
+        dev.writ("databases", "remove", "twin", token="ADMIN")
 
 
 def test_django_pghistory_needs_no_remedy(dev, with_roles):

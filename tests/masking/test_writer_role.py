@@ -452,6 +452,7 @@ def test_a_trigger_that_reads_a_masked_column_is_explained(dev):
 
 @pytest.mark.parametrize("damage, repair, said", [
     ("ALTER ROLE shop_writer BYPASSRLS", "ALTER ROLE shop_writer NOBYPASSRLS", "has the attribute BYPASSRLS"),
+    ("ALTER ROLE shop_writer SET session_replication_role = replica", "ALTER ROLE shop_writer RESET session_replication_role", "session_replication_role"),
     ("GRANT shop_app TO shop_writer", "REVOKE shop_app FROM shop_writer", "is a member of shop_app"),
     ("CREATE TABLE owned (); ALTER TABLE owned OWNER TO shop_writer", "DROP TABLE owned", "owns owned"),
     ("GRANT ALL ON FUNCTION pg_read_file(text) TO shop_writer", "REVOKE ALL ON FUNCTION pg_read_file(text) FROM shop_writer", "server's files"),

@@ -54,24 +54,38 @@ pub(super) fn role_marker_sql(database: &Database) -> String {
 }
 
 /// Returns the body of a function that gives the main login's name for a limited role, and the value of `keyword` for any other.
-pub(super) fn login_function_body(database: &Database, keyword: &str) -> String {
+/// The `existing` body can have branches for the database's other entries, such as its standby. Those are kept.
+pub(super) fn login_function_body(
+    database: &Database,
+    keyword: &str,
+    existing: Option<&str>,
+) -> String {
+    const HEAD: &str = "SELECT CASE ";
+    let branch = login_function_branch(database, keyword);
+
+    match existing.and_then(|body| body.strip_prefix(HEAD)) {
+        Some(branches) if branches.contains(&branch) => format!("{HEAD}{branches}"),
+        Some(branches) => format!("{HEAD}{branch}{branches}"),
+        None => format!("{HEAD}{branch}ELSE {keyword} END"),
+    }
+}
+
+fn login_function_branch(database: &Database, keyword: &str) -> String {
     let defaults = RoleSettings::for_database(database.name.as_str(), database.engine);
     let settings = database.limited_roles.as_deref().unwrap_or(&defaults);
     let [restricted, writer] = LoginKind::LIMITED.map(|kind| settings.base_role_name(kind));
 
     let pattern = format!("^({restricted}|{writer})(_[0-9a-f]{{{ROLE_DIGEST_DIGITS}}})?$");
     let main = dollar_quote_safe_literal(&database.username);
-    format!(
-        "SELECT CASE WHEN {keyword} OPERATOR(pg_catalog.~) '{pattern}' THEN {main} ELSE {keyword} END"
-    )
+    format!("WHEN {keyword} OPERATOR(pg_catalog.~) '{pattern}' THEN {main} ")
 }
 
 /// Returns the common table expressions that find the policies and views whose rows depend on the current role.
 pub(super) fn role_dependence_sql(database: &Database) -> String {
-    let body_of = |keyword| hex_encoded_sql_text(&login_function_body(database, keyword));
+    let branch_of = |keyword| hex_encoded_sql_text(&login_function_branch(database, keyword));
     include_str!("role_dependence.sql")
-        .replace("$current_user_body", &body_of("current_user"))
-        .replace("$session_user_body", &body_of("session_user"))
+        .replace("$current_user_branch", &branch_of("current_user"))
+        .replace("$session_user_branch", &branch_of("session_user"))
 }
 
 /// Returns a query whose only value is the [`RolePrivileges`] of a role, as JSON.

@@ -391,17 +391,24 @@ impl SchemaInspector<'_> {
                 "{subject} depends on the current role{place}, so the roles would get another result."
             ));
 
+            // A helper from the report on another entry must learn this entry's roles, and must not call itself.
+            let helpers = &self.objects.login_functions;
+            let own_helper = function.as_ref().filter(|it| helpers.contains_key(*it));
+
             for keyword in ["current_user", "session_user"] {
                 let helper = format!("{schema}.writ_{keyword}()");
-                if sql.contains(&helper) {
-                    let body = login_function_body(self.database, keyword);
+                if own_helper.map_or(sql.contains(&helper), |it| *it == helper) {
+                    let existing = helpers.get(&helper).map(String::as_str);
+                    let body = login_function_body(self.database, keyword, existing);
                     obstacle.sql.push(format!(
                         "CREATE OR REPLACE FUNCTION {helper} RETURNS name LANGUAGE sql STABLE PARALLEL SAFE AS\n  $writ${body}$writ$;"
                     ));
                     obstacle.sql.push(format!("GRANT EXECUTE ON FUNCTION {helper} TO PUBLIC;"));
                 }
             }
-            obstacle.sql.push(format!("{sql};"));
+            if own_helper.is_none() {
+                obstacle.sql.push(format!("{sql};"));
+            }
         }
     }
 

@@ -3,7 +3,8 @@ callable AS (
   FROM pg_catalog.pg_proc AS f
   WHERE f.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid AND f.prorettype OPERATOR(pg_catalog.<>) 2279::pg_catalog.oid
     -- These two give a limited role the main login's name.
-    AND f.prosrc OPERATOR(pg_catalog.<>) ALL (ARRAY[$current_user_body, $session_user_body])
+    AND NOT (f.proname OPERATOR(pg_catalog.=) ANY ('{writ_current_user,writ_session_user}'::pg_catalog.name[])
+      AND 0 OPERATOR(pg_catalog.<) ANY (ARRAY[pg_catalog.strpos(f.prosrc, $current_user_branch), pg_catalog.strpos(f.prosrc, $session_user_branch)]))
 ), role_pattern AS (
   -- Matches the stored form of current_user, of its synonyms, and of a privilege inquiry that names no user.
   SELECT pg_catalog.format('SQLVALUEFUNCTION :op (9|10|11|12) |:funcid (%s) ', pg_catalog.string_agg(f.oid::pg_catalog.text, '|')) AS of_tree

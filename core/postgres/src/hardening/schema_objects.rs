@@ -15,6 +15,8 @@ pub struct SchemaObjects {
     /// The qualified names of the relations, by oid.
     pub(super) names: BTreeMap<u32, String>,
     pub(super) functions: BTreeMap<u32, FunctionDetails>,
+    /// The bodies of the existing functions `writ_current_user()` and `writ_session_user()`, by signature.
+    pub(super) login_functions: BTreeMap<String, String>,
     /// The enabled triggers, without their copies on partitions.
     pub(super) triggers: Vec<TriggerDetails>,
     /// The policies of the tables that have row security.

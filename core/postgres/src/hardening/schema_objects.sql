@@ -56,6 +56,9 @@ SELECT json_build_object(
   'names', (
     SELECT COALESCE(json_object_agg(c.oid, c.oid::regclass::text), '{}')
     FROM pg_class AS c WHERE c.oid >= 16384 AND c.relkind IN ('r', 'p', 'v', 'm', 'f')),
+  'login_functions', (
+    SELECT COALESCE(json_object_agg(f.oid::regprocedure::text, f.prosrc), '{}')
+    FROM pg_proc AS f WHERE f.proname IN ('writ_current_user', 'writ_session_user')),
   'functions', (
     SELECT COALESCE(json_object_agg(f.oid, json_build_object(
       'signature', f.oid::regprocedure::text,
