@@ -9,6 +9,7 @@ import psycopg
 import pytest
 
 from approvals.helpers import wait_for_edge
+from testkit import install_guide
 from testkit.dev import role_password, until
 
 pytestmark = pytest.mark.timeout(240)
@@ -321,3 +322,29 @@ def test_a_policy_that_needs_too_many_roles_is_reported(dev, no_createrole):
     assert refused.returncode == 1 and "more than 64 roles" in refused.stderr, refused
     assert dev.psql("DEVELOPER", WHO) == "shop_writer"
     use_policy(dev, "")
+
+
+def test_the_roles_of_the_install_guides_login_need_no_upkeep(dev):
+    use_policy(dev, "")
+    dev.as_superuser(install_guide.block("sql").replace("shop_app", "guided"))
+    password_file = dev.dir / "secrets/guided.password"
+    password_file.write_text("choose-a-password", encoding="utf-8")
+    direct = urllib.parse.urlsplit(dev.url("DIRECT"))
+    done = dev.writ("databases", "add", "guided", "--environment", "prod", "--owner", "dba", "--host", direct.hostname, "--port", str(direct.port),
+                    "--dbname", "shop", "--username", "guided", "--tls", "disable", "--password-file", password_file,
+                    "--admin-username", "postgres", input=dev.superuser_password(), token="ADMIN")
+    try:
+        assert "GRANT OPTION" not in done.stderr and "REFERENCES" not in done.stderr, done
+        assert "ssn" in psql_on(dev, "guided", "SELECT column_name FROM information_schema.columns WHERE table_name = 'customers'").stdout.split()
+
+        dev.writ("databases", "classify", "guided", "public.customers.loyalty_tier", "--set", "pii.name", token="ADMIN")
+        until("the revocation", lambda: "loyalty_tier" not in readable(dev, "guided_restricted"), interval=0.3)
+        dev.writ("databases", "classify", "guided", "public.customers.loyalty_tier", "--reset", token="ADMIN")
+        until("the grant", lambda: "loyalty_tier" in readable(dev, "guided_restricted"), interval=0.3)
+
+        # Negative control: the report names what a login with plain grants lacks.
+        dev.as_superuser("REVOKE GRANT OPTION FOR SELECT ON customers FROM guided CASCADE; REVOKE REFERENCES ON customers FROM guided CASCADE")
+        notes = harden(dev, "--check", database="guided").stderr
+        assert "WITH GRANT OPTION" in notes and "lacks REFERENCES" in notes, notes
+    finally:
+        dev.writ("databases", "remove", "guided", token="ADMIN")

@@ -97,7 +97,14 @@ async fn check_roles(
 
     let name = qualified_name(&database.environment, &database.name);
     let request = RoleRequest::new(RoleAction::Check);
-    let roles = ask_edge(settings, &name, Some(edge), &request).await??;
+    let roles = match ask_edge(settings, &name, Some(edge), &request).await? {
+        Ok(roles) => roles,
+        Err(error) => {
+            let fix = format!("Correct that, and run `writ databases harden {name} --check`.");
+            report.fail(LIMITED_ROLES_CHECK, format!("{name}: {error}"), fix);
+            return Ok(());
+        }
+    };
     if !roles.main_login_problems.is_empty() {
         let fix = format!(
             "Give {} all privileges on your own databases WITH GRANT OPTION, and none on the server.",

@@ -75,7 +75,7 @@ async fn find_missing_roles(
         let refused: BTreeSet<&str> = missing.map(|role| role.needed_by.as_str()).collect();
         if !refused.is_empty() {
             warnings.push(format!(
-                "{name} has no role for {}, and refuses those sessions. After you apply the policy, run `writ databases harden {name} --apply`",
+                "{name} has no role for {}, and refuses those sessions. After you apply the policy, run `writ databases harden {name} --apply --admin-username ROLE`",
                 Vec::from_iter(refused).join(", ")
             ));
         }

@@ -347,6 +347,17 @@ impl<'a> RolePlan<'a> {
         RoleAccess { name, kind: self.role.kind, privileges: self.privileges.clone(), relations }
     }
 
+    /// Returns true if `information_schema` will omit masked columns of a table that the role can read.
+    #[must_use]
+    pub fn hides_masked_columns(&self) -> bool {
+        self.compare_privileges().any(|Comparison { relation, wanted, .. }| {
+            relation.kind == RelationKind::Table
+                && !relation.masked.is_empty()
+                && !wanted.columns.is_empty()
+                && wanted.privileges.is_empty()
+        })
+    }
+
     /// Returns everything that is wrong with the role.
     #[must_use]
     pub fn find_role_problems(&self) -> Vec<RoleProblem> {

@@ -152,7 +152,7 @@ impl MysqlDatabase {
         let server = AccountServer::read(self, None).await?;
         if server.read_account_grants(role).await?.is_none() {
             if !server.main.creates_on_demand() {
-                let reason = "it cannot log in, and the edge may not create accounts";
+                let reason = "it cannot log in, and the edge may not create accounts; after a change of the password, the set-up needs --take-over";
                 return Err(RoleSetupError::failed(reason));
             }
             if followed_count >= ROLES_MAX {

@@ -26,6 +26,11 @@ const SCRIPT_SEARCH_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp;";
 const SCRIPT_HEAD: &str = "-- Run this on the primary, as a role that may create roles and owns the tables. It is safe to run again.\n\
     -- It contains the verifiers of the roles' passwords, so delete it afterwards.";
 
+const MAY_NOT_GRANT_NOTE: &str = "the main login may not pass on all its privileges. Give them to it WITH GRANT OPTION, \
+    or run `harden --apply --admin-username ROLE` after each change of tables, tags or safe views.";
+const HIDDEN_COLUMNS_NOTE: &str = "the main login lacks REFERENCES on some tables, so information_schema hides their masked \
+    columns from the roles. Grant it, and run `harden --apply`.";
+
 /// What the server's privileges show about some roles.
 #[derive(Default)]
 struct Inspection {
@@ -104,6 +109,9 @@ impl RoleManager for PostgresDatabase {
         }
 
         self.add_schema_findings(&setup, base_roles, &mut report).await?;
+        if !setup.server.may_grant && !setup.server.is_standby {
+            report.notes.push(MAY_NOT_GRANT_NOTE.to_owned());
+        }
         if !is_classified {
             report.notes.push(STILL_CLASSIFYING_NOTE.to_owned());
         }
@@ -182,12 +190,18 @@ impl PostgresDatabase {
         // The main login grants what it can, table by table. The rest needs the administrator, if there is one.
         self.roles.grant_keeper.lock().await.forget_attempts();
         self.follow_roles(&roles).await?;
-        if request.administrator.is_some() {
+        if request.administrator.is_none() {
+            return Ok(dropped);
+        }
+
+        // The second round grants to an extended role what its base role has lost in the first.
+        for _round in 0..2 {
             let remaining = self.inspect_privileges(&roles).await?.grants_sql;
-            if !remaining.is_empty() {
-                setup.run_script(&remaining).await?;
-                self.follow_roles(&roles).await?;
+            if remaining.is_empty() {
+                break;
             }
+            setup.run_script(&remaining).await?;
+            self.follow_roles(&roles).await?;
         }
         Ok(dropped)
     }
@@ -270,6 +284,7 @@ fn inspect_roles(state: &DatabaseState, roles: &[(LimitedRole, RolePrivileges)])
     let mut grants = Vec::new();
     let mut of_base_roles = BTreeSet::new();
     let mut indexes = BTreeSet::new();
+    let mut hides_columns = false;
 
     let roles = roles.iter().map(|(role, privileges)| (role, privileges));
     map_role_plans(
@@ -293,12 +308,17 @@ fn inspect_roles(state: &DatabaseState, roles: &[(LimitedRole, RolePrivileges)])
                 inspection.base_roles.push(plan.planned_access());
             }
             grants.push(plan.grants_sql());
+            hides_columns |= plan.hides_masked_columns();
             indexes.extend(plan.readable.ordering_indexes());
         },
     );
 
     grants.retain(|sql| !sql.is_empty());
     inspection.grants_sql = grants.join("\n\n");
+
+    if hides_columns {
+        inspection.notes.push(HIDDEN_COLUMNS_NOTE.to_owned());
+    }
 
     // No privilege prevents a scan in index order, so such an index is not a problem of the roles.
     for (index, column) in indexes {
