@@ -226,7 +226,8 @@ def test_one_key_of_a_masked_document_can_be_changed(dev):
         assert dev.psql("DEVELOPER", f"UPDATE replies SET {assignment} WHERE id = 201") == "UPDATE 1"
     dev.direct(f"UPDATE replies SET body = $${json.dumps(before)}$$ WHERE id = 201")
 
-    assert "an index from 0" in outcome(dev, "UPDATE replies SET body['buyer'][-3] = '1' WHERE id = 201", "DEVELOPER")
+    for subscript in "-3", "4294967293::bit(32)::int", "'tierx'::varchar(4)::text":
+        assert "an index from 0" in outcome(dev, f"UPDATE replies SET body['buyer'][{subscript}] = '1' WHERE id = 201", "DEVELOPER")
 
     # The role cannot read this document.
     assert dev.psql("DEVELOPER", "UPDATE charges SET body['beta'] = 'true' WHERE id = 2") == "UPDATE 1"

@@ -76,6 +76,7 @@ def test_a_developer_requests_the_group_and_finds_rows_but_their_agent_does_not(
     for refused in (by(dev, "ssn"), "SELECT id FROM customers WHERE email LIKE 'a%'", "SELECT id FROM customers WHERE email > 'm'",
                     "SELECT c.id FROM customers c JOIN (VALUES ('a@example.com')) v (guess) ON c.email = v.guess"):
         assert "42501" in outcome(dev, refused), refused
+    assert "search the table itself" in outcome(dev, "SELECT id FROM customers WHERE lower(email) = 'a@example.com'")
     assert "42501" in outcome(dev, by(dev, "email"), who="AGENT")
 
     dev.writ("access", "revoke", request, token="DEVELOPER")

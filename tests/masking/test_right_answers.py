@@ -42,6 +42,7 @@ WRONG = {
     "SELECT count(*) FROM customers WHERE email LIKE '%.org'": "this computation",
     "SELECT split_part(email, '@', 2), count(*) FROM customers GROUP BY 1": "this computation",
     "SELECT avg(length(email)) FROM customers": "this computation",
+    "SELECT count(*) FROM shouted_signups WHERE email <> lower(email)": "this computation",
     "SELECT min(email) FROM customers": "this computation",
     "SELECT count(*) FROM customers WHERE email > 'm'": "this computation",
     "SELECT count(DISTINCT left(email, 1)) FROM customers": "this computation",
@@ -160,6 +161,7 @@ def test_a_hash_is_not_compared_with_real_values_in_a_temporary_table_or_a_list(
 @pytest.mark.parametrize("copy", [
     "CREATE TEMP TABLE kept AS SELECT * FROM customers",
     "SELECT * INTO pg_temp.kept FROM customers",
+    "SELECT * INTO TEMP kept FROM customers WHERE id < 5 UNION ALL SELECT * FROM customers WHERE id >= 5",
     "CREATE TEMP TABLE kept AS TABLE customers WITH NO DATA; INSERT INTO kept SELECT * FROM customers",
     "CREATE TEMP TABLE kept (id int, email text, birth_date date); INSERT INTO kept (id) SELECT id FROM customers WHERE id < 9; "
     "UPDATE kept SET email = c.email, birth_date = c.birth_date FROM customers c WHERE c.id = kept.id",
@@ -243,7 +245,7 @@ def test_a_number_that_was_computed_from_a_mask_is_not_stored(dev, cursor):
     until("the mask", lambda: outcome(dev, f"SELECT salary, floor FROM {table} WHERE id = 1", "DEVELOPER") == "0|3", interval=0.2)
     save_salary = f"UPDATE {table} SET salary = %s WHERE id = 1"
     save_row = f"UPDATE {table} SET salary = %s, floor = 4 WHERE id = 1"
-    save_rows = f"UPDATE {table} SET salary = CASE WHEN id = 1 THEN %s END WHERE id = 1"
+    save_rows = f"UPDATE {table} t SET salary = v.s FROM (VALUES (1, %s)) v (id, s) WHERE t.id = v.id AND t.id = 1"
 
     def real():
         return dev.direct(f"SELECT salary, floor FROM {table} WHERE id = 1")
@@ -258,6 +260,8 @@ def test_a_number_that_was_computed_from_a_mask_is_not_stored(dev, cursor):
         for sql in save_salary, save_row, save_rows:
             with pytest.raises(psycopg.errors.InsufficientPrivilege, match="as the mask 0"):
                 developer.execute(sql, [salary + 500])
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="as the mask 0"):
+            developer.execute(save_salary, [salary * 2])
         developer.execute(save_row, [salary])
         assert real() == "70000|4"
 
@@ -336,6 +340,7 @@ def test_a_date_that_is_masked_by_year_gives_the_real_answer_or_an_error(dev):
         until("the new table", lambda: outcome(dev, EXACT_BY_YEAR[-1]) == dev.direct(EXACT_BY_YEAR[-1]))
         assert {sql: outcome(dev, sql) for sql in EXACT_BY_YEAR} == {sql: dev.direct(sql) for sql in EXACT_BY_YEAR}
         assert outcome(dev, "SELECT min(birth_date) FROM customers").endswith("-01-01")
+        assert "sorting by it" in outcome(dev, "SELECT id, birth_date FROM customers ORDER BY birth_date LIMIT 3")
         assert [sql for sql in WRONG_BY_YEAR if "except for its year" not in outcome(dev, sql)] == []
 
         # Negative control: without the refusal, each answer is wrong.

@@ -57,7 +57,7 @@ pub fn computation_refusal(
         ),
         MaskMisuse::HiddenOrder => (
             "is masked for you, so sorting by it would give a wrong answer".to_owned(),
-            format!("sort by another column, or {access_hint}"),
+            format!("sort by another column; in place of DISTINCT ON, use row_number() with PARTITION BY. Otherwise, {access_hint}"),
         ),
         MaskMisuse::Stored => (
             "is masked for you, so the statement would store its mask in place of the real value".to_owned(),
@@ -65,7 +65,7 @@ pub fn computation_refusal(
         ),
         MaskMisuse::HiddenKey => (
             "is masked for you except for its harmless keys, so this use of it would give a wrong answer".to_owned(),
-            format!("select the column to see those keys. Write the key in the statement, as in {}->>'key', and not as a parameter (in SQLAlchemy, use literal_column). Otherwise, {access_hint}", column.column),
+            format!("select the column to see those keys. Only a constant path to one of them works, as in {}->>'key', and not another key, a function or a parameter (in SQLAlchemy, use literal_column). Otherwise, {access_hint}", column.column),
         ),
         MaskMisuse::WithinPeriod(period) => {
             let unit = period.unit().unwrap_or_default();

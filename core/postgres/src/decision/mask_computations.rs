@@ -46,7 +46,7 @@ pub(crate) fn computation_denial(
         return DecisionOutcome::new(facts, decision, code);
     }
 
-    let access_hint = match find_group_that_allows(request, analysis) {
+    let mut access_hint = match find_group_that_allows(request, analysis) {
         Some(group) => {
             format!("request access: writ access request --group {group} --for 1h --reason TEXT")
         }
@@ -55,6 +55,12 @@ pub(crate) fn computation_denial(
                 .to_owned()
         }
     };
+    if request.masks.may_match_real_values(column) {
+        let name = &column.column;
+        access_hint = format!(
+            "search the table itself with WHERE {name} = … or {name} IN (…), without OR or a function, or {access_hint}"
+        );
+    }
     let refusal = computation_refusal(&request.policy.subject, column, misuse, &access_hint);
     DecisionOutcome::new(facts, refusal, sqlstate::REFUSED)
 }

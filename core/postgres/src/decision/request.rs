@@ -379,10 +379,10 @@ impl DecisionRequest<'_> {
         let mut hash_parameters = findings.mask_uses.hash_parameters.clone();
         hash_parameters.retain(|parameter| !self.masks.may_compute_on_mask(&parameter.column));
 
-        let zero_masks = crate::ZeroMaskUses {
-            returned: findings.mask_uses.returned_zeros.clone(),
-            assigned: findings.assigned_numbers.clone(),
-        };
+        let mut assigned = findings.assigned_numbers.clone();
+        assigned.retain(|number| !self.masks.may_compute_on_mask(&number.column));
+        let returned = findings.mask_uses.returned_zeros.clone();
+        let zero_masks = crate::ZeroMaskUses { returned, assigned };
         let uses_zero_masks = zero_masks != crate::ZeroMaskUses::default();
 
         MaskingEffect {

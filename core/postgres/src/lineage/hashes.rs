@@ -153,7 +153,7 @@ fn trace_operator<'a>(
             | K::AexprDistinct
             | K::AexprNotDistinct
     );
-    if !compares || !is_equality(&operator.name) {
+    if !compares || !is_equality(&operator.name) || tests_letter_case(operator) {
         let mut operands = LineageAccumulator::new();
         pass.trace_optional_expr(operator.lexpr.as_deref(), scope, &mut operands);
         pass.trace_optional_expr(operator.rexpr.as_deref(), scope, &mut operands);
@@ -173,6 +173,25 @@ fn trace_operator<'a>(
         let right = trace_fields(pass, Some(candidate), scope);
         add_equality(pass, sum, &left, &right);
     }
+}
+
+/// Returns true for `email = lower(email)`, which every hash passes.
+fn tests_letter_case(operator: &pb::AExpr) -> bool {
+    fn column_name(node: Option<&Node>) -> Option<Vec<String>> {
+        let NodeEnum::ColumnRef(reference) = node?.node.as_ref()? else { return None };
+        Some(parse::strings(&reference.fields))
+    }
+    fn lowered_name(node: Option<&Node>) -> Option<Vec<String>> {
+        let NodeEnum::FuncCall(call) = node?.node.as_ref()? else { return None };
+        let is_lower = call.funcname.last().and_then(parse::as_string) == Some("lower");
+        if is_lower { column_name(call.args.first()) } else { None }
+    }
+
+    let left = operator.lexpr.as_deref();
+    let right = operator.rexpr.as_deref();
+    [(left, right), (right, left)].into_iter().any(|(plain, lowered)| {
+        column_name(plain).is_some_and(|name| Some(name) == lowered_name(lowered))
+    })
 }
 
 /// Adds a test such as `x IN (SELECT …)` to `sum`.

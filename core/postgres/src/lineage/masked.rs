@@ -179,7 +179,9 @@ fn trace_uses<'a>(pass: &mut LineagePass<'a>, tree: &'a pb::ParseResult) -> Trac
         pass.lineage.assignments.clear();
         pass.subquery_keys.clear();
         pass.trace_statement(statement);
-        returned.extend(pass.lineage.outputs.iter().flat_map(|value| &value.sources));
+        if !matches!(statement.node, Some(NodeEnum::ExplainStmt(_))) {
+            returned.extend(pass.lineage.outputs.iter().flat_map(|value| &value.sources));
+        }
 
         let stored_values = pass.lineage.assignments.iter().map(|(_, value)| value);
         for value in pass.lineage.outputs.iter().chain(stored_values) {

@@ -205,7 +205,7 @@ impl<'a> LineagePass<'a> {
     fn trace_statement(&mut self, node: &'a Node) {
         match &node.node {
             Some(NodeEnum::SelectStmt(select)) => {
-                self.trace_query_statement(select, select.into_clause.as_deref())
+                self.trace_query_statement(select, temporary_copies::select_target(select))
             }
             Some(NodeEnum::InsertStmt(_) | NodeEnum::UpdateStmt(_) | NodeEnum::DeleteStmt(_)) => {
                 self.trace_write(node, None);

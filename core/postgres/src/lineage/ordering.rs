@@ -1,7 +1,7 @@
 //! Finds the sort keys whose masks order or choose rows unseen (E10): the top three by a constant are just any three rows.
 //!
 //! Sorting by a mask is allowed where the result shows that mask, because applications sort and page by visible columns.
-//! The first rows by a redacted number or date are a ranking, and are refused even then.
+//! The first rows by a masked number or date are a ranking, and are refused even then.
 
 use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::MaskKind;
@@ -69,10 +69,10 @@ pub(super) fn note_inherited_keys(pass: &mut LineagePass<'_>, select: &pb::Selec
     }
 }
 
-/// Returns true for a redacted number or date.
+/// Returns true for a redacted number or date, and for a truncated date.
 fn makes_ranking(lookup: MaskLookup<'_>, key: SourceColumn) -> bool {
     let Some((_, column, mask)) = lookup.find(key) else { return false };
-    is_constant(&mask) && matches!(column.type_category, 'N' | 'D')
+    loses_order(&mask) && matches!(column.type_category, 'N' | 'D')
 }
 
 /// Returns true if `select` only passes on the rows of a view or subquery, in their order.

@@ -197,6 +197,14 @@ impl CopyTracker<'_> {
     }
 }
 
+/// Returns the table of `SELECT INTO`. In a set operation, the first operand names it.
+pub(super) fn select_target(mut select: &pb::SelectStmt) -> Option<&pb::IntoClause> {
+    while let Some(first) = &select.larg {
+        select = first;
+    }
+    select.into_clause.as_deref()
+}
+
 /// Returns true for `LIMIT 0`, `WHERE false` and `WHERE 1 = 0`, with which clients make an empty staging table.
 fn copies_only_definition(query: &pb::SelectStmt) -> bool {
     let is_false = match query.where_clause.as_deref().and_then(|it| it.node.as_ref()) {

@@ -34,8 +34,10 @@ pub struct OmissionRule {
 pub struct AssignedNumber {
     /// The column.
     pub column: ColumnRef,
-    /// The parameter that supplies the number. `None` means that the SQL has a number other than 0.
+    /// The parameter that supplies the number, if the value is nothing but a parameter.
     pub parameter: Option<u32>,
+    /// True if the statement would store even a 0, and not take it for the mask.
+    pub stores_zero: bool,
 }
 
 /// What a query string does with the columns whose mask is 0.

@@ -114,7 +114,7 @@ impl MaskRewriter<'_> {
             // PostgreSQL fails if the path runs into a string or a number, which would reveal a hidden key (E3).
             if !parents.is_empty() && !leads_to_shown_object(mask, parents) {
                 return self.refuse_rewrite(format!(
-                    "the path into {} passes through a masked key; assign that key as a whole",
+                    "the path into {} passes through a masked key or an array; ask for unmasked access, or replace all that the first key holds",
                     target.name
                 ));
             }
@@ -122,7 +122,7 @@ impl MaskRewriter<'_> {
             // It also fails if a negative index is beyond the start of an array, which would reveal its length.
             if may_be_negative_index(last) {
                 return self.refuse_rewrite(format!(
-                    "a subscript of the masked document {} must be a constant key, or an index from 0",
+                    "a subscript of the masked document {} must be a constant key or an index from 0, without a cast",
                     target.name
                 ));
             }
@@ -189,8 +189,13 @@ fn may_be_negative_index(subscript: &Node) -> bool {
 }
 
 fn subscript_text(subscript: &Node) -> Option<String> {
+    constant_text(bare_literal(subscript)?)
+}
+
+/// Returns the literal in a subscript, unless it has a cast. A cast can shorten a key, or make an index negative.
+fn bare_literal(subscript: &Node) -> Option<&Node> {
     let Some(NodeEnum::AIndices(subscript)) = &subscript.node else { return None };
-    constant_text(subscript.uidx.as_deref()?)
+    subscript.uidx.as_deref().filter(|it| matches!(it.node, Some(NodeEnum::AConst(_))))
 }
 
 /// Returns the SQL for the part of `document` at the constant `subscripts`.
@@ -208,7 +213,6 @@ fn constant_path(subscripts: &[Node]) -> Option<String> {
 }
 
 fn constant_key(subscript: &Node) -> Option<&str> {
-    let Some(NodeEnum::AIndices(subscript)) = &subscript.node else { return None };
-    let key = parse::string_constant(subscript.uidx.as_deref()?)?;
+    let key = parse::string_constant(bare_literal(subscript)?)?;
     DocumentKeys::is_plain_key(key).then_some(key)
 }

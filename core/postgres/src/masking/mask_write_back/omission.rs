@@ -92,7 +92,9 @@ pub(crate) fn omit_mask_assignments(
     with: &mut Option<pb::WithClause>,
     resolver: &NameResolver<'_>,
 ) {
-    rewriter.assigned_numbers.extend(numbers::assigned_numbers(targets, relation, masked));
+    let extent = SetListExtent::from_set_list(resolver.catalog, targets, relation);
+    let assigned = numbers::assigned_numbers(targets, relation, entry, masked, extent);
+    rewriter.assigned_numbers.extend(assigned);
 
     // A self-assignment is `SET a = a`. A candidate assigns a literal or parameter that may be the
     // column's mask.

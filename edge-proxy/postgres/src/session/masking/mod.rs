@@ -30,6 +30,6 @@ pub(crate) struct OnDemandState {
     pub(crate) disclosed_rows: crate::disclosure::RowReader,
     /// The masked columns that the client has had a notice about.
     pub(crate) warned_columns: std::collections::BTreeSet<writ_model::ColumnRef>,
-    /// The columns that the client has read as the mask 0.
-    read_as_zero: std::collections::BTreeSet<writ_model::ColumnRef>,
+    /// The names of the columns that the client has read as the mask 0. It may write them through a view or a partition.
+    read_as_zero: std::collections::BTreeSet<String>,
 }

@@ -4,7 +4,7 @@
 //! remembers what it has read.
 
 use writ_enforcement::screening::VERBATIM_COMMENT;
-use writ_model::sqlstate;
+use writ_model::{ColumnRef, sqlstate};
 use writ_postgres::{AssignedNumber, ParameterValues, ZeroMaskUses};
 
 use crate::gate::{Gate, PostgresDecision};
@@ -34,21 +34,21 @@ fn check_uses(
     bind: &[u8],
 ) -> Option<LimitCheck> {
     let read_as_zero = &mut state.on_demand.get_or_insert_default().read_as_zero;
-    let mut suspects = uses.assigned.iter().filter(|it| read_as_zero.contains(&it.column));
+    let mut suspects = uses.assigned.iter().filter(|it| read_as_zero.contains(&it.column.column));
 
-    if let Some(AssignedNumber { column, .. }) = suspects.find(|it| is_nonzero(it, decision, bind))
+    if let Some(AssignedNumber { column, .. }) = suspects.find(|it| is_stored(it, decision, bind))
         && !String::from_utf8_lossy(&decision.text).contains(VERBATIM_COMMENT)
     {
         let reason = format!(
             "this session has read {column} as the mask 0, so the new value may be computed from that mask"
         );
         let hint = format!(
-            "to change the real value by an amount, ask for unmasked access; to replace it, add {VERBATIM_COMMENT} to the statement, or do not select the column"
+            "to change the real value by an amount, ask for unmasked access; to replace it, add {VERBATIM_COMMENT} to the statement, or ask an administrator to permit ComputeOnMask"
         );
         return Some(LimitCheck::Refused(gate.refuse(sqlstate::REFUSED, &reason, &hint)));
     }
 
-    for column in &uses.returned {
+    for ColumnRef { column, .. } in &uses.returned {
         if !read_as_zero.contains(column) {
             read_as_zero.insert(column.clone());
         }
@@ -56,23 +56,21 @@ fn check_uses(
     None
 }
 
-/// Returns false if the assigned parameter is NULL, or is the mask itself.
-fn is_nonzero(assigned: &AssignedNumber, decision: &PostgresDecision, bind: &[u8]) -> bool {
+/// Returns false if the assigned parameter is NULL, or is a mask that is written back.
+fn is_stored(assigned: &AssignedNumber, decision: &PostgresDecision, bind: &[u8]) -> bool {
     let Some(number) = assigned.parameter else { return true };
-    if let ParameterValues::KeepColumns(masks) = &decision.parameters
-        && masks.contains(&(number, assigned.column.column.clone()))
-    {
-        return false;
-    }
+    let is_mask = match &decision.parameters {
+        ParameterValues::KeepColumns(masks) => {
+            masks.contains(&(number, assigned.column.column.clone()))
+        }
+        _ => false,
+    };
 
-    let mut has_nonzero_digit = false;
+    let mut has_value = false;
     let mut current = 0;
-    frame::for_each_bind_value(bind, |is_binary, value| {
+    frame::for_each_bind_value(bind, |_is_binary, value| {
         current += 1;
-        let is_nonzero_digit =
-            |byte: &u8| if is_binary { *byte != 0 } else { matches!(byte, b'1'..=b'9') };
-        has_nonzero_digit |=
-            current == number && value.unwrap_or_default().iter().any(is_nonzero_digit);
+        has_value |= current == number && value.is_some();
     });
-    has_nonzero_digit
+    has_value && (assigned.stores_zero || !is_mask)
 }
