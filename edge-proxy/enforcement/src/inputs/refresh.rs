@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use writ_model::Timestamp;
-use writ_model::config::{ClassificationSource, ColumnClassification};
+use writ_model::config::ClassificationSource;
+use writ_model::{ColumnRef, Tag, Timestamp};
 
 use super::source::{EngineState, InputSource};
 use super::staleness::Staleness;
@@ -201,8 +201,10 @@ impl<S: EngineState> SessionInputs<S> {
     }
 }
 
-/// Returns the classifications that people have set. Unlike the known columns, they do not follow a rename.
-fn manual_classifications(inputs: PolicyInputs<'_>) -> impl Iterator<Item = &ColumnClassification> {
+/// Returns the tags that people have set. Unlike the known columns, they do not follow a rename.
+fn manual_classifications(
+    inputs: PolicyInputs<'_>,
+) -> impl Iterator<Item = (&ColumnRef, &Option<Tag>)> {
     let all = inputs.config.classifications.get(&inputs.database.name).into_iter().flatten();
-    all.filter(|it| it.source == ClassificationSource::Override)
+    all.filter(|it| it.source == ClassificationSource::Override).map(|it| (&it.column, &it.tag))
 }
