@@ -147,12 +147,27 @@ def test_a_tag_outlasts_a_swap_in_several_steps(dev):
     assert outcome(dev, "SELECT id, n, n_old FROM roster WHERE id = 1") == "1||"
 
 
+def test_a_tag_outlasts_a_rename_while_its_table_is_empty(dev):
+    fill = "INSERT INTO crew SELECT n, 50000 + n FROM generate_series(1, 200) n"
+    dev.direct(f"CREATE TABLE crew (id int, salary int, floor int); {fill}")
+    until("the report", lambda: classification(dev, "public.crew.salary") not in (None, "harmless"), interval=0.3)
+
+    dev.direct("TRUNCATE crew; ALTER TABLE crew DROP floor")
+    until("the empty table", lambda: classification(dev, "public.crew.floor") is None, interval=0.3)
+    dev.direct("ALTER TABLE crew RENAME salary TO n")
+    until("the rename", lambda: classification(dev, "public.crew.n") is not None, interval=0.3)
+    dev.direct(fill)
+    assert outcome(dev, "SELECT id, n FROM crew WHERE id = 1") == "1|"
+
+
 def test_the_first_rows_correct_a_guess_about_an_empty_table(dev):
-    dev.direct("CREATE TABLE jobs (mobile text); CREATE TABLE drafts (mobile text)")
+    dev.direct("CREATE TABLE jobs (mobile text); CREATE TABLE drafts (mobile text); CREATE TABLE devices AS SELECT id, phone AS mobile FROM customers")
     until("the guess", lambda: classification(dev, "public.drafts.mobile") == "pii.phone", interval=0.3)
     dev.stop()
     dev.start()
-    dev.direct("ALTER TABLE drafts RENAME TO tasks")
+    until("the edge", lambda: outcome(dev, "SELECT id FROM devices WHERE id = 1") == "1")
+    dev.direct("ALTER TABLE drafts RENAME TO tasks; ALTER TABLE devices DROP mobile, ADD mobile boolean DEFAULT false")
+    until("the name's new column", lambda: classification(dev, "public.devices.mobile") == "harmless", interval=0.3)
     until("the rename", lambda: classification(dev, "public.tasks.mobile") == "pii.phone", interval=0.3)
 
     for table in "jobs", "tasks":

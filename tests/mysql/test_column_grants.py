@@ -328,3 +328,17 @@ def test_a_column_that_takes_a_granted_name_keeps_its_mask(dev, change, expected
 
     assert first_row("visits") == (expected,)
     until("the grants", lambda: ("visits" in readable(dev, "app_writer", table)) == (expected != "0"), interval=0.2)
+
+
+def test_a_column_whose_values_changed_stays_readable_when_a_sensitive_one_is_dropped(dev):
+    rows = " UNION ALL ".join(f"SELECT {n} AS id, 'user{n}@example.org' AS email, 'open' AS status, 'paid' AS payment" for n in range(30))
+    direct(dev, f"CREATE TABLE bills (id int PRIMARY KEY, email varchar(99), status varchar(99), payment varchar(99)) AS {rows}")
+
+    def first_row(columns):
+        with connect(dev) as dana:
+            reply = dana.query(f"SELECT {columns} FROM bills WHERE id = 1")
+        return reply.rows and reply.rows[0]
+
+    until("the new table", lambda: first_row("status") == ("open",), interval=0.2)
+    direct(dev, "UPDATE bills SET status = 'paid'", "ALTER TABLE bills DROP email, ADD done int DEFAULT 1")
+    until("the new sample", lambda: first_row("done, status") == ("1", "paid"), interval=0.2)

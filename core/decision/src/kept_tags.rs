@@ -1,8 +1,8 @@
 //! Keeps a column's tags after their cause has gone, because the column still has the data.
 //!
 //! A tag can come from a column's name, from an earlier sample, or from a trigger that copies a sensitive column. A rename,
-//! a restart of the edge or a `DROP TRIGGER` removes that cause. Only a manual override ends a kept tag. It also
-//! outlasts an empty table, which is often loaded again.
+//! a restart of the edge or a `DROP TRIGGER` removes that cause. A column's first sample can refute a guess. After
+//! that, only a manual override ends a kept tag. It also outlasts an empty table, which is often loaded again.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -23,8 +23,8 @@ const FORMER_NAMES_MAX: usize = 4_096;
 #[derive(Debug, Default)]
 pub struct KeptTags {
     columns: HashMap<SourceColumn, KeptTag>,
-    /// The tags of the columns whose names other columns may have taken. They apply until the next sample decides.
-    suspected: HashMap<SourceColumn, ColumnClassification>,
+    /// The tags of the columns that may have taken an existing name. They apply until the next sample decides.
+    suspected: Vec<(Successor, ColumnClassification)>,
     /// The tags of names that no column has any more, oldest first. A migration can give such a name to a copy later.
     former_names: VecDeque<ColumnClassification>,
 }
@@ -48,7 +48,7 @@ enum TagDoubt {
 }
 
 /// What a sample of a table, in its current form, has shown of one column.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct ColumnEvidence {
     /// True if the table had too few rows for a lasting classification.
     pub has_few_rows: bool,
@@ -56,8 +56,8 @@ pub struct ColumnEvidence {
     pub is_table_empty: bool,
     /// True if all rows had the same value, as they do in a column that was just added.
     pub is_uniform: bool,
-    /// True if its values are those that another column had in the previous sample.
-    pub has_moved_values: bool,
+    /// The numbers of the other columns that had its values in the previous sample.
+    pub moved_from: Vec<i16>,
 }
 
 impl KeptTags {
@@ -97,7 +97,8 @@ impl KeptTags {
         let findings: HashMap<&ColumnRef, &ColumnClassification> =
             findings_before.iter().map(|finding| (&finding.column, finding)).collect();
 
-        for &Successor { column, from, succession } in successors {
+        for &successor in successors {
+            let Successor { column, from, succession } = successor;
             let Some(old_name) = resolve_column_name(before, from) else { continue };
             let old_tags = sensitive_before.tags(&old_name).iter().filter(|tag| is_specific(tag));
             let mut tags: BTreeSet<Tag> = old_tags.cloned().collect();
@@ -135,7 +136,7 @@ impl KeptTags {
                 column: old_name,
             };
             if succession == Succession::PerhapsOverwritten {
-                add_tags(self.suspected.entry(column).or_insert_with(|| entry.clone()), &entry);
+                self.suspected.push((successor, entry));
             } else {
                 self.keep(column, KeptTag { entry, doubt });
             }
@@ -166,10 +167,12 @@ impl KeptTags {
         }
 
         for entry in std::mem::take(&mut self.former_names) {
-            match resolve_source_column(catalog, &entry.column) {
-                Some(column) => self.keep(column, KeptTag { entry, doubt: None }),
-                None => self.former_names.push_back(entry),
-            }
+            let Some(column) = resolve_source_column(catalog, &entry.column) else {
+                self.former_names.push_back(entry);
+                continue;
+            };
+            let doubt = has_other_type(catalog, column, &entry).then_some(TagDoubt::NewColumn);
+            self.keep(column, KeptTag { entry, doubt });
         }
 
         let excess = self.former_names.len().saturating_sub(FORMER_NAMES_MAX);
@@ -182,13 +185,14 @@ impl KeptTags {
         catalog: &Catalog,
         evidence: impl Fn(SourceColumn) -> Option<ColumnEvidence>,
     ) {
-        for (column, mut entry) in std::mem::take(&mut self.suspected) {
+        for (successor, mut entry) in std::mem::take(&mut self.suspected) {
+            let Successor { column, from, .. } = successor;
             let Some(name) = resolve_column_name(catalog, column) else { continue };
             entry.column = name;
 
             match evidence(column) {
-                None => drop(self.suspected.insert(column, entry)),
-                Some(found) if found.has_moved_values => {
+                None => self.suspected.push((successor, entry)),
+                Some(found) if found.moved_from.contains(&from.column) => {
                     self.keep(column, KeptTag { entry, doubt: None })
                 }
                 Some(_) => {}
@@ -211,21 +215,30 @@ impl KeptTags {
 
     /// Adds the kept tags to `findings`, under the names of the catalog that [`Self::forget_refuted`] has last seen.
     pub fn add_to_findings(&self, findings: &mut [ColumnClassification]) {
-        let entries = self.suspected.values().chain(self.columns.values().map(|kept| &kept.entry));
-        let by_name: HashMap<&ColumnRef, &ColumnClassification> =
-            entries.map(|entry| (&entry.column, entry)).collect();
+        let mut by_name: HashMap<&ColumnRef, Vec<&ColumnClassification>> = HashMap::new();
+        let suspected = self.suspected.iter().map(|(_, entry)| entry);
+        for entry in self.columns.values().map(|kept| &kept.entry).chain(suspected) {
+            by_name.entry(&entry.column).or_default().push(entry);
+        }
 
         for finding in findings {
-            let Some(&kept) = by_name.get(&finding.column) else { continue };
-            if !finding.tag.as_ref().is_some_and(is_specific) {
-                finding.clone_from(kept);
-                continue;
+            for &kept in by_name.get(&finding.column).into_iter().flatten() {
+                if !finding.tag.as_ref().is_some_and(is_specific) {
+                    finding.clone_from(kept);
+                }
+                add_tags(finding, kept);
+                finding.confidence_percent =
+                    finding.confidence_percent.max(kept.confidence_percent);
             }
-
-            add_tags(finding, kept);
-            finding.confidence_percent = finding.confidence_percent.max(kept.confidence_percent);
         }
     }
+}
+
+/// Returns true if `column` has another kind of type than the column that `entry` was reported for.
+fn has_other_type(catalog: &Catalog, column: SourceColumn, entry: &ColumnClassification) -> bool {
+    let table = catalog.relation_by_oid(column.relation);
+    let current = table.and_then(|it| it.columns.iter().find(|it| it.number == column.column));
+    current.zip(entry.definition).is_some_and(|(new, old)| new.type_category != old.type_category)
 }
 
 /// Adds to `entry` the tags of `other` that it lacks. Their data can be under any key that `other` does not show.

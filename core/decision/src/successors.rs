@@ -122,10 +122,10 @@ pub fn guess_successors(before: &Catalog, now: &Catalog, ids: ObjectIds) -> Vec<
             // Without stable IDs, `other` may have got any name, and a new table its old one.
             let may_be_renamed = ids == ObjectIds::ByName && unrelated_count < UNRELATED_TABLES_MAX;
             if has_related_name(other, table) && is_alike(other, table) {
-                add(other, namesakes(other, table));
+                add(other, copied_columns(other, table));
             } else if may_be_renamed && has_same_columns(other, table) {
                 unrelated_count += 1;
-                add(other, namesakes(other, table));
+                add(other, copied_columns(other, table));
             }
         }
     }
@@ -174,6 +174,13 @@ fn is_alike(one: &Relation, other: &Relation) -> bool {
 fn namesakes<'r>(before: &'r Relation, now: &'r Relation) -> Vec<ColumnPair<'r>> {
     let pair = |old: &'r Column| Some((old, now.column(&old.name)?, Succession::Renamed));
     before.columns.iter().filter_map(pair).collect()
+}
+
+/// Returns the namesakes with the same kind of type.
+fn copied_columns<'r>(original: &'r Relation, copy: &'r Relation) -> Vec<ColumnPair<'r>> {
+    let mut pairs = namesakes(original, copy);
+    pairs.retain(|(old, new, _)| old.type_category == new.type_category);
+    pairs
 }
 
 /// Returns the columns of one table that have a new name or a new table name, and those that replace one of their name.
@@ -237,7 +244,9 @@ fn renamed_columns<'r>(before: &'r Relation, now: &'r Relation) -> Vec<ColumnPai
 /// Returns the pairs of an old column and a column whose name it may have taken. `DROP b, RENAME a TO b` gives the same
 /// table as `DROP a`.
 fn reused_names<'r>(before: &'r Relation, now: &'r Relation) -> Vec<ColumnPair<'r>> {
-    if before.columns == now.columns {
+    // A report has no sample that the next one could be compared with.
+    let is_from_report = before.columns.iter().all(|it| it.type_name.is_empty());
+    if is_from_report || before.columns == now.columns {
         return Vec::new();
     }
     let survivors: Vec<&Column> =
@@ -247,8 +256,9 @@ fn reused_names<'r>(before: &'r Relation, now: &'r Relation) -> Vec<ColumnPair<'
 
     let mut pairs = Vec::new();
     for old in before.columns.iter().filter(|old| is_reordered || now.column(&old.name).is_none()) {
-        let others =
-            survivors.iter().filter(|it| it.name != old.name && it.type_name == old.type_name);
+        let others = survivors
+            .iter()
+            .filter(|it| it.name != old.name && it.type_category == old.type_category);
         pairs.extend(others.map(|new| (old, *new, Succession::PerhapsOverwritten)));
     }
     pairs

@@ -100,13 +100,13 @@ fn only_a_weak_tag_of_a_small_table_ends_at_a_restart() {
             has_few_rows,
             is_table_empty: false,
             is_uniform: false,
-            has_moved_values: false,
+            moved_from: vec![],
         };
-        kept.forget_refuted(&catalog, |_| Some(first));
+        kept.forget_refuted(&catalog, |_| Some(first.clone()));
 
         // Emptying the table later changes nothing.
         let empty = ColumnEvidence { has_few_rows: true, is_table_empty: true, ..first };
-        kept.forget_refuted(&catalog, |_| Some(empty));
+        kept.forget_refuted(&catalog, |_| Some(empty.clone()));
 
         let mut findings = [harmless.clone()];
         kept.add_to_findings(&mut findings);

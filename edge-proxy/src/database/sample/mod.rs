@@ -100,8 +100,8 @@ struct TableFindings {
     uniform_columns: BTreeSet<i16>,
     /// The values of the latest sample that could be read.
     values: ValueDigests,
-    /// The numbers of the columns whose values were in another column before that sample.
-    moved_columns: BTreeSet<i16>,
+    /// The other columns in which a column's values were before that sample, all by number.
+    moved_from: BTreeMap<i16, Vec<i16>>,
 }
 
 impl TableFindings {
@@ -136,10 +136,23 @@ impl TableFindings {
             self.values.clone_from(&before.values);
             return;
         }
-        let numbers = self.columns.iter().map(|column| column.number);
-        self.moved_columns = numbers
-            .filter(|number| self.values.has_moved_values(*number, &before.values))
-            .collect();
+        for column in &self.columns {
+            let holders = self.values.former_holders(column.number, &before.values);
+            if !holders.is_empty() {
+                self.moved_from.insert(column.number, holders);
+            }
+        }
+    }
+
+    /// Keeps the confidence of the tags that an earlier sample has found too.
+    fn keep_earlier_confidence(&mut self, before: &Self) {
+        for (finding, column) in self.findings.iter_mut().zip(&self.columns) {
+            let earlier = before.finding_for(column).filter(|it| it.tag == finding.tag);
+            if let Some(earlier) = earlier.filter(|it| it.tag.is_some()) {
+                finding.confidence_percent =
+                    finding.confidence_percent.max(earlier.confidence_percent);
+            }
+        }
     }
 
     /// Keeps only the tags from an earlier result for the same table.
@@ -164,6 +177,9 @@ impl TableFindings {
         }
 
         // If the table is or was empty, the new findings replace the earlier ones.
+        if self.outcome == SampleOutcome::Empty {
+            self.keep_earlier_confidence(before);
+        }
         if self.outcome == SampleOutcome::Empty || before.outcome == SampleOutcome::Empty {
             return self;
         }
@@ -411,7 +427,7 @@ impl DatabaseFindings {
             has_few_rows: table.schedule.row_count_at_sample() < CONCLUSIVE_SAMPLE_ROWS_MIN,
             is_table_empty: table.outcome == SampleOutcome::Empty,
             is_uniform: table.uniform_columns.contains(&column.column),
-            has_moved_values: table.moved_columns.contains(&column.column),
+            moved_from: table.moved_from.get(&column.column).cloned().unwrap_or_default(),
         })
     }
 
@@ -626,7 +642,7 @@ async fn classify_sample(
         was_read: !outcome.needs_retry(),
         uniform_columns: uniform_columns(relation, rows),
         values: ValueDigests::new(relation, rows),
-        moved_columns: BTreeSet::new(),
+        moved_from: BTreeMap::new(),
     })
 }
 

@@ -48,7 +48,7 @@ fn table_findings(relation: &Relation, outcome: SampleOutcome, tag: Option<&str>
         was_read: true,
         uniform_columns: BTreeSet::new(),
         values: ValueDigests::default(),
-        moved_columns: BTreeSet::new(),
+        moved_from: BTreeMap::new(),
     }
 }
 

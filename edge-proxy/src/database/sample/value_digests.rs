@@ -25,15 +25,18 @@ impl ValueDigests {
         Self(digests)
     }
 
-    /// Returns true if the column's values are more like those of another column in `earlier` than like its own.
-    pub(super) fn has_moved_values(&self, column: i16, earlier: &Self) -> bool {
-        let Some(values) = self.0.get(&column) else { return false };
-        let count_shared =
-            |old: &Vec<u16>| values.iter().filter(|it| old.binary_search(it).is_ok()).count();
+    /// Returns the other columns of `earlier` that had most of the column's values, unless it had them itself.
+    pub(super) fn former_holders(&self, column: i16, earlier: &Self) -> Vec<i16> {
+        let Some(values) = self.0.get(&column) else { return Vec::new() };
+        let has_most = |old: &Vec<u16>| {
+            let shared = values.iter().filter(|it| old.binary_search(it).is_ok());
+            shared.count() * 2 >= values.len()
+        };
 
-        let own_count = earlier.0.get(&column).map_or(0, count_shared);
-        own_count * 2 < values.len()
-            && earlier.0.values().any(|old| count_shared(old) * 2 >= values.len())
+        if values.is_empty() || earlier.0.get(&column).is_some_and(has_most) {
+            return Vec::new();
+        }
+        earlier.0.iter().filter(|(_, old)| has_most(old)).map(|(number, _)| *number).collect()
     }
 }
 
