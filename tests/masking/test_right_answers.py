@@ -241,7 +241,9 @@ def test_masks_do_not_reach_a_new_table_through_execute(dev):
 @pytest.mark.parametrize("cursor", [psycopg.Cursor, psycopg.ClientCursor])
 def test_a_number_that_was_computed_from_a_mask_is_not_stored(dev, cursor):
     table = f"wages_{cursor.__name__.lower()}"
-    dev.direct(f"CREATE TABLE {table} (id int PRIMARY KEY, salary int, floor int); INSERT INTO {table} SELECT n, 50000 + n, 3 FROM generate_series(1, 50) n")
+    dev.direct(f"CREATE TABLE {table} (id int PRIMARY KEY, salary int, floor int); INSERT INTO {table} SELECT n, 50000 + n, 3 FROM generate_series(1, 50) n",
+               f"CREATE VIEW {table}_view AS SELECT id, salary AS pay FROM {table}")
+    until("the view", lambda: outcome(dev, f"SELECT pay FROM {table}_view WHERE id = 1", "DEVELOPER") == "0", interval=0.2)
     until("the mask", lambda: outcome(dev, f"SELECT salary, floor FROM {table} WHERE id = 1", "DEVELOPER") == "0|3", interval=0.2)
     save_salary = f"UPDATE {table} SET salary = %s WHERE id = 1"
     save_row = f"UPDATE {table} SET salary = %s, floor = 4 WHERE id = 1"
@@ -257,7 +259,7 @@ def test_a_number_that_was_computed_from_a_mask_is_not_stored(dev, cursor):
         assert real() == "70000|3"
 
         (salary,) = developer.execute(f"SELECT salary FROM {table} WHERE id = 1").fetchone()
-        for sql in save_salary, save_row, save_rows:
+        for sql in save_salary, save_row, save_rows, f"UPDATE {table}_view SET pay = %s WHERE id = 1":
             with pytest.raises(psycopg.errors.InsufficientPrivilege, match="as the mask 0"):
                 developer.execute(sql, [salary + 500])
         with pytest.raises(psycopg.errors.InsufficientPrivilege, match="as the mask 0"):

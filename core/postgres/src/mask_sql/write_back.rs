@@ -38,6 +38,8 @@ pub struct AssignedNumber {
     pub parameter: Option<u32>,
     /// True if the statement would store even a 0, and not take it for the mask.
     pub stores_zero: bool,
+    /// True if the column is a view's, and so can have another name than the table's column.
+    pub is_of_view: bool,
 }
 
 /// What a query string does with the columns whose mask is 0.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pg_query::{Node, NodeEnum};
 use writ_model::mask::ColumnMask;
-use writ_model::{ColumnRef, Relation};
+use writ_model::{ColumnRef, Relation, RelationKind};
 
 use super::{SetListExtent, constant_text, strip_casts};
 use crate::mask_sql::mask_expressions::is_masked_as_zero;
@@ -23,6 +23,7 @@ pub(super) fn assigned_numbers(
 ) -> Vec<AssignedNumber> {
     // Beside other columns, 0 is left out or fails the statement.
     let stores_zero = extent == SetListExtent::OneColumn;
+    let is_of_view = relation.kind == RelationKind::View;
 
     let mut assigned = Vec::new();
     for target in targets {
@@ -48,7 +49,7 @@ pub(super) fn assigned_numbers(
             relation: relation.name.clone(),
             column: target.name.clone(),
         };
-        assigned.push(AssignedNumber { column, parameter, stores_zero });
+        assigned.push(AssignedNumber { column, parameter, stores_zero, is_of_view });
     }
     assigned
 }

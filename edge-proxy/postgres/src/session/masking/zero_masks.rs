@@ -34,7 +34,9 @@ fn check_uses(
     bind: &[u8],
 ) -> Option<LimitCheck> {
     let read_as_zero = &mut state.on_demand.get_or_insert_default().read_as_zero;
-    let mut suspects = uses.assigned.iter().filter(|it| read_as_zero.contains(&it.column.column));
+    let mut suspects = uses.assigned.iter().filter(|it| {
+        read_as_zero.contains(&it.column.column) || (it.is_of_view && !read_as_zero.is_empty())
+    });
 
     if let Some(AssignedNumber { column, .. }) = suspects.find(|it| is_stored(it, decision, bind))
         && !String::from_utf8_lossy(&decision.text).contains(VERBATIM_COMMENT)
