@@ -368,6 +368,10 @@ fn print_check(
         print_note(&format!(
             "{database} uses no roles, so only the edge enforces masks. {apply} sets them up."
         ));
+    } else if !report.problems.is_empty() && report.is_standby {
+        print_note(&format!(
+            "Print the SQL of `writ databases harden {database}` again, and run it on the primary. Change the rest by hand."
+        ));
     } else if !report.problems.is_empty() {
         print_note(&format!(
             "{apply} creates missing roles and resets their own grants. Change the rest by hand, including grants to PUBLIC."

@@ -11,7 +11,7 @@ DO $$ DECLARE setting text; name text; BEGIN
     WHERE r.rolname = $main AND (s.setdatabase = 0 OR d.datname = pg_catalog.current_database()) ORDER BY s.setdatabase
   LOOP
     name := pg_catalog.split_part(setting, '=', 1);
-    CONTINUE WHEN name IN ('role', 'search_path');
+    CONTINUE WHEN name IN ('role', 'search_path', 'session_replication_role');
     BEGIN
       EXECUTE pg_catalog.format('ALTER ROLE %I IN DATABASE %I SET %I = %L',
         $role, pg_catalog.current_database(), name, pg_catalog.substr(setting, pg_catalog.length(name) + 2));

@@ -3,10 +3,10 @@ FROM checked AS r, LATERAL (VALUES ('SUPERUSER', r.rolsuper), ('CREATEROLE', r.r
   ('REPLICATION', r.rolreplication), ('BYPASSRLS', r.rolbypassrls)) AS a (name, is_set)
 WHERE a.is_set
 UNION ALL
--- This setting turns off triggers and foreign keys. The set-up copies the main login's settings only for one database.
+-- This setting turns off triggers and foreign keys. The set-up never copies it from the main login.
 SELECT 'attribute', 'session_replication_role'
 FROM pg_catalog.pg_db_role_setting AS s JOIN checked AS r ON r.oid OPERATOR(pg_catalog.=) s.setrole, pg_catalog.unnest(s.setconfig) AS setting
-WHERE s.setdatabase OPERATOR(pg_catalog.=) 0::pg_catalog.oid AND pg_catalog.starts_with(setting, 'session_replication_role=')
+WHERE pg_catalog.starts_with(setting, 'session_replication_role=')
 UNION ALL
 -- pg_read_all_stats shows the state of other sessions, and no table's data.
 SELECT 'member', pg_catalog.pg_get_userbyid(m.roleid)::pg_catalog.text

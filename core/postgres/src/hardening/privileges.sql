@@ -78,7 +78,7 @@ logins (oid, is_main) AS (
     pg_catalog.unnest(s.setconfig) AS setting, pg_catalog.split_part(setting, '=', 1) AS name
   WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()
     AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0::pg_catalog.oid, d.oid])
-    AND name OPERATOR(pg_catalog.<>) ALL ('{role,search_path}'::pg_catalog.text[])
+    AND name OPERATOR(pg_catalog.<>) ALL ('{role,search_path,session_replication_role}'::pg_catalog.text[])
   ORDER BY s.setrole, name, s.setdatabase DESC
 ), faults AS (
 $faults
