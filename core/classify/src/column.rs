@@ -131,7 +131,8 @@ fn has_card_numbers(values: &[&str]) -> bool {
     let (valid, other): (BTreeSet<_>, BTreeSet<_>) =
         candidates.partition(|it| checksums::is_card_number(it));
 
-    valid.len() >= CHECKSUM_VALUES_MIN && valid.len() >= other.len()
+    let valid_min = if other.is_empty() { 2 } else { CHECKSUM_VALUES_MIN };
+    valid.len() >= valid_min && valid.len() >= other.len()
 }
 
 /// Returns true if `value` is more than a single word or number.

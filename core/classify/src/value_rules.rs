@@ -211,7 +211,13 @@ pub(crate) fn detect_payment_cards(
     // Rare schemes have their own prefixes, but most numbers in a real column belong to common
     // schemes.
     let proven = checked >= CHECKSUM_PERCENT_MIN && valid >= 60 && distinct >= CHECKSUM_VALUES_MIN;
-    if proven || (hint == Some(DataCategory::Card) && valid >= HINTED_MATCH_PERCENT_MIN) {
+    // A few values prove less, but masking a harmless column by chance costs less than showing a card.
+    let has_only_cards =
+        values.iter().all(|value| checksums::is_card_number(value)) && distinct > 0;
+    if proven
+        || has_only_cards
+        || (hint == Some(DataCategory::Card) && valid >= HINTED_MATCH_PERCENT_MIN)
+    {
         return Some(assessment_from_match_rate(
             DataCategory::Card,
             checked,

@@ -191,6 +191,13 @@ fn formatted_national_ids_are_tagged() {
 }
 
 #[test]
+fn a_column_with_a_single_card_number_is_tagged() {
+    let tag_of_one = |value: &str| tag_of(&column("t", "c1", "text", vec![value.to_owned(); 50]));
+    assert_eq!(tag_of_one("4111111111111111").as_deref(), Some("payment.card"));
+    assert_eq!(tag_of_one("4111111111111112"), None, "control");
+}
+
+#[test]
 fn card_columns_are_tagged_when_nearly_all_values_pass_luhn() {
     let plain = rows(|n| with_luhn(&format!("4{}", n.digits(14))));
     assert_tagged(plain.clone(), "payment.card");
