@@ -43,6 +43,7 @@ WRONG = {
     "SELECT split_part(email, '@', 2), count(*) FROM customers GROUP BY 1": "this computation",
     "SELECT avg(length(email)) FROM customers": "this computation",
     "SELECT count(*) FROM shouted_signups WHERE email <> lower(email)": "this computation",
+    "SELECT count(*) FROM shouted_signups WHERE email::text <> lower(email::text)": "this computation",
     "SELECT min(email) FROM customers": "this computation",
     "SELECT count(*) FROM customers WHERE email > 'm'": "this computation",
     "SELECT count(DISTINCT left(email, 1)) FROM customers": "this computation",

@@ -177,12 +177,18 @@ fn trace_operator<'a>(
 
 /// Returns true for `email = lower(email)`, which every hash passes.
 fn tests_letter_case(operator: &pb::AExpr) -> bool {
+    fn without_casts(node: Option<&Node>) -> Option<&NodeEnum> {
+        match node?.node.as_ref()? {
+            NodeEnum::TypeCast(cast) => without_casts(cast.arg.as_deref()),
+            other => Some(other),
+        }
+    }
     fn column_name(node: Option<&Node>) -> Option<Vec<String>> {
-        let NodeEnum::ColumnRef(reference) = node?.node.as_ref()? else { return None };
+        let NodeEnum::ColumnRef(reference) = without_casts(node)? else { return None };
         Some(parse::strings(&reference.fields))
     }
     fn lowered_name(node: Option<&Node>) -> Option<Vec<String>> {
-        let NodeEnum::FuncCall(call) = node?.node.as_ref()? else { return None };
+        let NodeEnum::FuncCall(call) = without_casts(node)? else { return None };
         let is_lower = call.funcname.last().and_then(parse::as_string) == Some("lower");
         if is_lower { column_name(call.args.first()) } else { None }
     }
