@@ -159,6 +159,10 @@ def test_a_tag_outlasts_a_rename_while_its_table_is_empty(dev):
     dev.direct(fill)
     assert outcome(dev, "SELECT id, n FROM crew WHERE id = 1") == "1|"
 
+    # The control: the classifier does not recognize these values under that name.
+    dev.direct("CREATE TABLE strangers AS SELECT n AS id, 50000 + n AS n FROM generate_series(1, 200) n")
+    until("the control", lambda: outcome(dev, "SELECT n FROM strangers WHERE id = 1") == SALARY)
+
 
 def test_the_first_rows_correct_a_guess_about_an_empty_table(dev):
     dev.direct("CREATE TABLE jobs (mobile text); CREATE TABLE drafts (mobile text); CREATE TABLE devices AS SELECT id, phone AS mobile FROM customers")
