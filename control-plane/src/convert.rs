@@ -137,6 +137,9 @@ pub(crate) fn parse_command(
             Command::Identity(IdentityCommand::EnablePrincipal { id: parse_id("id", &text)? })
         }
         Wire::VoteApproval(wire) => parse_vote(wire, vote_context)?,
+        Wire::DeclareHarmless(v1::DeclareHarmless { id, reason }) => {
+            ApprovalCommand::DeclareHarmless { id: parse_id("id", &id)?, reason }.into()
+        }
         Wire::ConfirmApproval(wire) => parse_confirm(&wire, &vote_context)?,
         Wire::DrainEdge(v1::DrainEdge { id: text, deadline_ms, reason }) => {
             // Zero means that the client gave no deadline.

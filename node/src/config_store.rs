@@ -373,6 +373,11 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
             let columns = columns.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
             config.classifications.insert(database, columns);
         }
+        Kind::Flows(v1::DatabaseFlows { database, flows }) => {
+            let database = parse_id("flows.database", &database)?;
+            let flows = flows.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
+            config.flows.insert(database, flows);
+        }
         Kind::Policies(v1::PolicySet { files }) => {
             config.policies = files.into_iter().map(Into::into).collect();
         }

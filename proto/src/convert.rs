@@ -384,11 +384,7 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
         let filled_from = filled_from
             .into_iter()
             .take(writ_model::config::FILLED_FROM_MAX)
-            .map(|v1::ColumnName { schema, relation, column }| ColumnRef {
-                schema,
-                relation,
-                column,
-            })
+            .map(ColumnRef::from)
             .collect();
 
         let position = u16::try_from(position).unwrap_or(u16::MAX);
@@ -427,15 +423,7 @@ impl From<&ColumnClassification> for v1::ColumnClassification {
             reason,
             source,
         } = model;
-        let filled_from = filled_from
-            .iter()
-            .cloned()
-            .map(|ColumnRef { schema, relation, column }| v1::ColumnName {
-                schema,
-                relation,
-                column,
-            })
-            .collect();
+        let filled_from = filled_from.iter().map(Into::into).collect();
 
         Self {
             schema: column.schema.clone(),
@@ -552,6 +540,6 @@ impl From<&TokenKey> for v1::TokenKey {
 }
 
 /// Returns the error for a number that `field` cannot have.
-fn unknown_value_error(field: &'static str, value: impl Into<i64>) -> ConvertError {
+pub(crate) fn unknown_value_error(field: &'static str, value: impl Into<i64>) -> ConvertError {
     ConvertError::Unknown { field, value: value.into() }
 }

@@ -7,6 +7,7 @@ pub mod chunking;
 pub mod convert;
 mod delegations;
 mod disclosures;
+mod flows;
 pub mod logins;
 pub mod passwords;
 pub mod redaction;

@@ -129,19 +129,22 @@ def test_an_interrupted_deployment_rolls_back_and_loses_its_access(dev, chromium
 
 
 def test_the_report_finds_copies_of_masked_data_in_new_and_existing_columns(dev):
-    create(dev, "payroll", "CREATE TABLE payroll AS SELECT n AS id, 40000 + 137 * n AS salary, 0 AS later, 0 AS other FROM generate_series(1, 6000) n",
+    create(dev, "payroll", "CREATE TABLE payroll AS SELECT n AS id, 40000 + 137 * n AS salary, 0 AS later, 0 AS other, 0 AS typed FROM generate_series(1, 6000) n",
            "CREATE TABLE draft (a int, b int)")
     until("the tag", lambda: dev.psql("DEVELOPER", "SELECT id, salary FROM payroll LIMIT 1") == "1|0")
     ssn = dev.direct(SSN)
     run = Deployment(dev, *psql(
         "CREATE TABLE tail AS SELECT salary AS c FROM payroll WHERE id > 3000", "UPDATE payroll SET later = salary, other = id",
+        # Only the values show that this is a copy, as if the tool had read the salaries and written them back.
+        "UPDATE payroll SET typed = 40000 + 137 * id",
         "DO $$ BEGIN CREATE TABLE digits AS SELECT replace(ssn, '-', '') AS d FROM customers; END $$",
         "CREATE TABLE single (e text)", f"INSERT INTO single VALUES ('{ssn}')", "ALTER TABLE draft RENAME TO final", "ALTER TABLE final RENAME a TO z"))
-    output = run.end()
-    assert all(it in output for it in ("tail.c: ", "payroll.later: ", "digits.d: pii", "table draft: renamed to final", "draft.a: renamed to final.z")), output
+    approve(dev, run.request(1), "DBA1")
+    output = run.end(requests=2)
+    assert all(it in output for it in ("tail.c: ", "payroll.later: ", "payroll.typed: pii.salary, a copy of", "digits.d: pii", "table draft: renamed to final", "draft.a: renamed to final.z")), output
     assert not re.search("dropped|payroll.other|draft.b", output), output
     wait_for_edge(dev)
-    assert dev.psql("DEVELOPER", "SELECT later, other FROM payroll WHERE id = 7", "SELECT c FROM tail LIMIT 1") == "0|7\n0"
+    assert dev.psql("DEVELOPER", "SELECT later, other, typed FROM payroll WHERE id = 7", "SELECT c FROM tail LIMIT 1") == "0|7|0\n0"
     shown = until("the statements", lambda: re.search("INSERT 0 1 +INSERT INTO single.*", dev.writ("approvals", "show", run.id, token="ADMIN").stdout), 60)
     assert ssn not in shown[0]
 
@@ -180,21 +183,21 @@ def test_an_edge_that_restarts_reports_and_masks_computed_copies(dev):
             "DO $$ DECLARE x record; BEGIN IF true THEN UPDATE roster SET d = salary * 11; END IF;"
             "FOR x IN SELECT * FROM roster LOOP INSERT INTO looped VALUES (x.id, x.salary * 13); END LOOP; END $$",
             "CREATE TABLE passed (plain int, v int, e int)",
-            "DO $$ DECLARE k int; pay int; yearly int; BEGIN SELECT id, salary INTO k, pay FROM roster LIMIT 1; yearly := pay * 17;"
+            "DO $$ DECLARE k int; pay int; yearly int; BEGIN SELECT id, salary INTO k, pay FROM roster LIMIT 1; yearly = pay * 17;"
             "INSERT INTO passed (plain, v) VALUES (k, yearly); EXECUTE 'UPDATE passed SET e = $1' USING yearly + 1; END $$",
             "CREATE TEMP TABLE step AS SELECT -salary AS s FROM roster", "CREATE TABLE chained AS SELECT s - 1 AS c FROM step",
         ):
             connection.execute(statement)
     stored = dev.dir / "edge/deployments" / f"{run.id}.json"
-    until("the stored state", lambda: "chained" in stored.read_text())
+    assert stored.exists() and dev.psql("DEVELOPER", "SELECT scaled, plain FROM roster WHERE id = 7") == "0|7"
     dev.kill("EDGE")
     run.process.terminate()
     assert "the edge is down" in run.end(128 + signal.SIGTERM)
     dev.bring_back("edge")
     until("the report", lambda: not stored.exists(), 120)
     shown = dev.writ("approvals", "show", run.id, token="ADMIN").stdout
-    assert set(re.findall(r"(\S+): \S+, computed from roster.salary", shown)) == {"roster.scaled", "listed.l", "chained.c", "roster.d", "looped.o",
-                                                                                   "roster.r", "built.b", "star.v", "twin.v", "passed.v", "passed.e"}, shown
+    assert set(re.findall(r"(\S+): pii.salary", shown)) == {"roster.scaled", "roster.plain_flag", "equal.e", "listed.l", "chained.c", "roster.d", "looped.o",
+                                                            "roster.r", "built.b", "star.v", "twin.v", "passed.v", "passed.e"}, shown
     assert "table equal: added" in shown and "Role check" in shown, shown
     wait_for_edge(dev)
     assert dev.psql("DEVELOPER", "SELECT scaled, plain FROM roster WHERE id = 7", "SELECT e FROM equal LIMIT 1", "SELECT v, e FROM passed") == "0|7\n0\n0|0"

@@ -1,5 +1,6 @@
 """The limited accounts read only the columns that their sessions need (E9), and the edge keeps their grants current."""
 
+import re
 import json
 import subprocess
 import urllib.parse
@@ -69,6 +70,13 @@ def readable(dev, account, table="people"):
 
 def accounts_on(root):
     return {row[0] for row in root.rows("SELECT user FROM mysql.user WHERE user LIKE 'app\\_%'")}
+
+
+def first_row_of(dev, table, columns):
+    """Returns these columns of the row with the id 1 as the developer sees them, or nothing if the query fails."""
+    with connect(dev) as dana:
+        reply = dana.query(f"SELECT {columns} FROM {table} WHERE id = 1")
+    return reply.rows and reply.rows[0]
 
 
 def test_no_account_can_select_a_card_number_without_the_edge(dev):
@@ -160,28 +168,28 @@ def test_a_column_that_only_its_name_reveals_keeps_its_mask_when_it_is_renamed(d
     direct(dev, "CREATE TABLE crew (id int PRIMARY KEY, salary int, floor int)",
            "INSERT INTO crew VALUES " + ", ".join(f"({n}, {50000 + n}, 3)" for n in range(30)))
 
-    def first_row(sql):
-        with connect(dev) as dana:
-            reply = dana.query(sql + " WHERE id = 1")
-        return reply.rows and reply.rows[0]
-
-    until("the new table", lambda: first_row("SELECT salary, floor FROM crew") == ("0", "3"), interval=0.2)
+    until("the new table", lambda: first_row_of(dev, "crew", "salary, floor") == ("0", "3"), interval=0.2)
     # `level` is the control: once it is readable, the table has been classified again.
     direct(dev, "ALTER TABLE crew RENAME COLUMN salary TO n, RENAME COLUMN floor TO level")
-    until("the new names", lambda: first_row("SELECT level FROM crew") == ("3",), interval=0.2)
-    assert first_row("SELECT n FROM crew") == ("0",)
+    until("the new names", lambda: first_row_of(dev, "crew", "level") == ("3",), interval=0.2)
+    assert first_row_of(dev, "crew", "n") == ("0",)
 
     direct(dev, "RENAME TABLE crew TO roster")
-    until("the new name", lambda: first_row("SELECT id FROM roster") and readable(dev, "app_writer", "roster") == {"id", "level"}, interval=0.2)
-    assert first_row("SELECT n, level FROM roster") == ("0", "3")
+    until("the new name", lambda: first_row_of(dev, "roster", "id") and readable(dev, "app_writer", "roster") == {"id", "level"}, interval=0.2)
+    assert first_row_of(dev, "roster", "n, level") == ("0", "3")
 
     # Only the values show which of the two new names is the renamed column.
     direct(dev, "ALTER TABLE roster CHANGE n m decimal(10, 0) FIRST, ADD wing int DEFAULT 2")
-    until("the added column", lambda: first_row("SELECT wing FROM roster") == ("2",), interval=0.2)
-    assert first_row("SELECT * FROM roster") == ("0", "1", "3", "2")
+    until("the added column", lambda: first_row_of(dev, "roster", "wing") == ("2",), interval=0.2)
+    assert first_row_of(dev, "roster", "*") == ("0", "1", "3", "2")
 
     with connect(dev, "ADMIN") as ada:
-        assert "would take the name of another column" in str(ada.query("ALTER TABLE roster DROP wing, RENAME COLUMN m TO wing").error)
+        swap = "ALTER TABLE roster DROP wing, RENAME COLUMN m TO wing"
+        request = re.search(r"apr-[\w-]+", str(ada.query(swap).error)).group()
+        dev.writ("approvals", "approve", request, token="DBA1")
+        assert ada.query(swap).error is None
+    assert first_row_of(dev, "roster", "wing") in (None, [], ("0",)), "the name that was readable"
+    until("the moved column", lambda: first_row_of(dev, "roster", "*") == ("0", "1", "3"), interval=0.2)
     direct(dev, "DROP TABLE roster")
 
 
@@ -317,16 +325,11 @@ def test_a_column_that_takes_a_granted_name_keeps_its_mask(dev, change, expected
     rows = " UNION ALL ".join(f"SELECT {n} AS id, {50000 + n} AS salary, {300 + n} AS visits" for n in range(30))
     direct(dev, f"CREATE TABLE {table} (id int PRIMARY KEY, salary int, visits int) AS {rows}")
 
-    def first_row(columns):
-        with connect(dev) as dana:
-            reply = dana.query(f"SELECT {columns} FROM {table} WHERE id = 1")
-        return reply.rows and reply.rows[0]
-
-    until("the new table", lambda: first_row("salary, visits") == ("0", "301"), interval=0.2)
+    until("the new table", lambda: first_row_of(dev, table, "salary, visits") == ("0", "301"), interval=0.2)
     direct(dev, f"ALTER TABLE {table} {change}, ADD done char(1) DEFAULT 'y'")
-    until("the new sample", lambda: first_row("done") == ("y",), interval=0.2)
+    until("the new sample", lambda: first_row_of(dev, table, "done") == ("y",), interval=0.2)
 
-    assert first_row("visits") == (expected,)
+    assert first_row_of(dev, table, "visits") == (expected,)
     until("the grants", lambda: ("visits" in readable(dev, "app_writer", table)) == (expected != "0"), interval=0.2)
 
 
@@ -334,11 +337,6 @@ def test_a_column_whose_values_changed_stays_readable_when_a_sensitive_one_is_dr
     rows = " UNION ALL ".join(f"SELECT {n} AS id, 'user{n}@example.org' AS email, 'open' AS status, 'paid' AS payment" for n in range(30))
     direct(dev, f"CREATE TABLE bills (id int PRIMARY KEY, email varchar(99), status varchar(99), payment varchar(99)) AS {rows}")
 
-    def first_row(columns):
-        with connect(dev) as dana:
-            reply = dana.query(f"SELECT {columns} FROM bills WHERE id = 1")
-        return reply.rows and reply.rows[0]
-
-    until("the new table", lambda: first_row("status") == ("open",), interval=0.2)
+    until("the new table", lambda: first_row_of(dev, "bills", "status") == ("open",), interval=0.2)
     direct(dev, "UPDATE bills SET status = 'paid'", "ALTER TABLE bills DROP email, ADD done int DEFAULT 1")
-    until("the new sample", lambda: first_row("done, status") == ("1", "paid"), interval=0.2)
+    until("the new sample", lambda: first_row_of(dev, "bills", "done, status") == ("1", "paid"), interval=0.2)

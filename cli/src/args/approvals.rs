@@ -53,6 +53,9 @@ pub(crate) enum ApprovalsCommand {
         /// Number of waiting sessions to approve; sessions that arrived later keep waiting
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         sessions: Option<u32>,
+        /// Allow a held copy of sensitive data without tagging its target
+        #[arg(long, conflicts_with = "sessions")]
+        harmless: bool,
         /// Comment to record with your vote
         #[arg(long, default_value = "", hide_default_value = true)]
         reason: String,

@@ -20,6 +20,7 @@ const BUILT_IN_RULES: &[(&str, &str)] = rule_files![
     "repeated-refusals",
     "rewrite-check-failed",
     "sensitive-data-copied",
+    "sensitive-data-exposed",
     "unusual-volume",
     "witness-failing",
 ];

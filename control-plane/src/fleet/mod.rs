@@ -301,6 +301,18 @@ impl FleetTracker {
         }
     }
 
+    /// Returns true if every process of a node is known to have applied `epoch`.
+    pub(crate) fn has_applied_epoch(&self, name: &EdgeId, epoch: Epoch) -> bool {
+        let all = self.reports.lock();
+        let Some(live) = all.get(name) else { return false };
+
+        let is_current = |report: &ProcessReport| report.acknowledged_epoch >= epoch.0;
+        if live.connections.is_empty() {
+            return is_current(&live.last_closed);
+        }
+        live.connections.values().all(|report| report.as_deref().is_some_and(is_current))
+    }
+
     /// Returns the names of the connected nodes.
     pub(crate) fn connected_nodes(&self) -> Vec<EdgeId> {
         let all = self.reports.lock();

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tonic::Status;
-use writ_control_core::{ApprovalRequest, ControlState};
+use writ_control_core::approvals::summary::{format_truncated_name_list, principal_label};
+use writ_control_core::{ApprovalRequest, ClassifiedColumns, ControlState};
 use writ_decision::access_summary::{
     Activity, ColumnView, Permission, UNMASKED_LABEL, column_views, permission_for, tagged_columns,
 };
 use writ_decision::simulation::{SimulatedDatabase, SimulatedSession, default_agent_delegation};
 use writ_model::config::{ColumnClassification, Environment};
 use writ_model::database_reference::qualified_name;
+use writ_model::flow::ColumnFlow;
 use writ_model::{Actor, ApprovalStep, ColumnMasks, ColumnRef, GroupName};
 use writ_policy::{Policies, RequestContext};
 use writ_proto::v1;
@@ -22,6 +24,10 @@ use crate::operations::APPROVAL_READERS;
 
 /// The most databases in one reply. Each costs several decisions for each of its tables.
 const DATABASES_MAX: usize = 24;
+/// The most principals for which the effect of a copy is evaluated. Each costs a few decisions.
+const EVALUATED_PRINCIPALS_MAX: usize = 1_000;
+/// The most readers of a copy that are named.
+const LISTED_READERS_MAX: usize = 10;
 
 /// A database that the principal may connect to.
 struct OpenDatabase<'s> {
@@ -93,6 +99,56 @@ impl AdminHandler {
         };
         Some(evaluator.tags_unmasked_by(&access.group, state))
     }
+
+    /// Says who could read the data of a held copy if its targets get no tag, although they cannot read its sources.
+    pub(super) fn describe_exposed_readers(
+        &self,
+        state: &ControlState,
+        request: &ApprovalRequest,
+    ) -> Option<String> {
+        if request.exposures().is_empty() {
+            return None;
+        }
+
+        let (key, entry) =
+            state.database_in_environment(&request.environment, &request.database)?;
+        let is_protected = state.environments.get(&entry.environment)?.protected;
+        let database = SimulatedDatabase { entry: entry.clone(), is_protected };
+        let columns = columns_of_flows(state.classifications.get(&key)?, request.exposures());
+        let policies = self.visibility.compiled_policies(state).ok()?;
+        let now = self.leader.now();
+
+        let mut readers = Vec::new();
+        for id in state.principals.keys().take(EVALUATED_PRINCIPALS_MAX) {
+            let Ok(actor) = state.resolve_actor_chain(id) else { continue };
+            let delegated = default_agent_delegation(&actor).map(Arc::new);
+            let evaluator = AccessEvaluator {
+                policies: Arc::clone(&policies),
+                actor: actor.with_groups_at(now),
+                context: RequestContext { delegated, ..RequestContext::at_time(now) },
+            };
+            if evaluator.gains_access_through(request.exposures(), &columns, &database) {
+                readers.push(principal_label(id));
+            }
+        }
+
+        let mut text = match readers.len() {
+            0 => "nobody who cannot read the source already".to_owned(),
+            _ => format_truncated_name_list(readers, LISTED_READERS_MAX),
+        };
+        if state.principals.size() > EVALUATED_PRINCIPALS_MAX {
+            text.push_str(&format!(", among the first {EVALUATED_PRINCIPALS_MAX} principals"));
+        }
+        Some(text)
+    }
+}
+
+/// Returns the classifications of the sources and the targets of `flows`, sorted by column.
+fn columns_of_flows(known: &ClassifiedColumns, flows: &[ColumnFlow]) -> Vec<ColumnClassification> {
+    let mut columns = known.with_inherited_tags();
+    columns
+        .retain(|it| flows.iter().any(|flow| flow.source == it.column || flow.target == it.column));
+    columns
 }
 
 impl AccessEvaluator {
@@ -102,6 +158,26 @@ impl AccessEvaluator {
         database: &'a SimulatedDatabase,
     ) -> Option<SimulatedSession<'a>> {
         SimulatedSession::connect(&self.policies, actor, database, &self.context).ok()
+    }
+
+    /// Returns true if the actor can read the target of one of `flows`, but not its source. A column that is missing
+    /// from `columns` counts as a readable target, or as a source that cannot be read.
+    fn gains_access_through(
+        &self,
+        flows: &[ColumnFlow],
+        columns: &[ColumnClassification],
+        database: &SimulatedDatabase,
+    ) -> bool {
+        let Some(session) = self.connect(&self.actor, database) else { return false };
+        let Ok(views) = column_views(&session, columns) else { return false };
+
+        let is_readable = |column: &ColumnRef| {
+            let view = views.iter().find(|view| view.found.column == *column)?;
+            Some(view.sees == UNMASKED_LABEL)
+        };
+        flows.iter().any(|flow| {
+            is_readable(&flow.target) != Some(false) && is_readable(&flow.source) != Some(true)
+        })
     }
 
     /// Describes the actor's access to one page of the databases that match the request's search.
@@ -136,7 +212,7 @@ impl AccessEvaluator {
         let mut databases = Vec::new();
         for (key, environment, database) in page {
             let classifications = state.classifications.get(key);
-            let columns = classifications.map(|stored| stored.effective_classifications());
+            let columns = classifications.map(|stored| stored.with_inherited_tags());
             let open = OpenDatabase { database, environment, columns: columns.unwrap_or_default() };
             if let Some(access) = self.describe_database(&open, request.with_columns) {
                 databases.push(access);
@@ -243,7 +319,7 @@ impl AccessEvaluator {
             let classifications = state
                 .classifications
                 .get(key)
-                .map(|stored| stored.effective_classifications())
+                .map(|stored| stored.with_inherited_tags())
                 .unwrap_or_default();
 
             // A tag that is already in the result need not be evaluated again.

@@ -255,6 +255,8 @@ impl AdminHandler {
 
         let mut wire = approval_with_sessions_to_proto(approval);
         wire.unmasks = self.tags_unmasked_by_request(&state, &approval.request).unwrap_or_default();
+        wire.exposed_to =
+            self.describe_exposed_readers(&state, &approval.request).unwrap_or_default();
 
         // The old and new values of a configuration change can include connection details. They
         // are stored encrypted, and only the author and administrators may read them.

@@ -85,7 +85,7 @@ impl EdgeWatcher {
             let is_silent = had_time_to_connect && !is_reporting && node.drain.is_none();
 
             // Only a change between silent and reporting is reported.
-            let was_silent = notifications.silent_edges.contains(name);
+            let was_silent = notifications.silent_edges.contains_key(name);
             if was_silent && is_reporting {
                 commands.push(NotificationCommand::ReportRecovery { edge: name.clone() });
             } else if !was_silent && is_silent {

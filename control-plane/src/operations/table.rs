@@ -115,6 +115,8 @@ pub static OPERATIONS: &[Operation] = &[
             .with_request_field("reset_classification"),
         route("PUT", "/policy", "apply_policy", "Replace the policy. For `admins`.").with_request_field("apply_policies"),
         route("POST", "/approvals/{id}/votes", "vote", "Approve or deny a request. For its approvers.").with_request_field("vote_approval"),
+        route("POST", "/approvals/{id}/harmless", "declare_harmless", "Allow a held copy of sensitive data without tagging its target. For `admins` and `dba`.")
+            .with_request_field("declare_harmless"),
         route("POST", "/approvals/{id}/confirm", "confirm_approval", "Confirm a held statement of your agent.")
             .with_request_field("confirm_approval"),
         route("POST", "/approvals/{id}/revoke", "revoke_approval", "Revoke an approval, and stop what runs under it.")
@@ -343,6 +345,7 @@ pub static OPERATIONS: &[Operation] = &[
     edge_rpc("Renew", InMessage),
     edge_rpc("Subscribe", Node).with_size_limit(Large).with_routing(LeaderStream),
     edge_rpc("ReportClassification", Edge).with_size_limit(Large),
+    edge_rpc("PublishFlows", Edge).with_size_limit(Large),
     edge_rpc("RequestApproval", Edge).with_size_limit(Large),
     edge_rpc("WatchApproval", Edge),
     edge_rpc("UseGrant", Edge),

@@ -358,7 +358,7 @@ fn put_principals(encoder: &mut ResourceEncoder<'_>, state: &ControlState) {
     }
 }
 
-/// Adds the classifications of an environment. Unchanged ones keep their previous encoding.
+/// Adds the classifications and the flows of an environment. Unchanged ones keep their previous encoding.
 fn put_classifications(
     encoder: &mut ResourceEncoder<'_>,
     state: &ControlState,
@@ -375,6 +375,18 @@ fn put_classifications(
                 Kind::Classification(v1::DatabaseClassification { database, columns })
             },
         );
+
+        if columns.flows.count() > 0 {
+            encoder.put_or_reuse(
+                format!("flows/{name}"),
+                &columns.flows,
+                |old_state| old_state.classifications.get(database_key).map(|it| &it.flows),
+                |flows| {
+                    let flows = flows.to_list().iter().map(Into::into).collect();
+                    Kind::Flows(v1::DatabaseFlows { database: name.to_string(), flows })
+                },
+            );
+        }
     }
 }
 

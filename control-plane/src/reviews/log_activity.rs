@@ -195,6 +195,7 @@ impl LogActivity {
             }
             Event::ApprovalRequested { .. }
             | Event::ClassificationOverridden { .. }
+            | Event::FlowsDeclaredHarmless { .. }
             | Event::ClassificationReset { .. } => {
                 permitted_by(&[GROUP_ADMINS, GROUP_DBA], "changed settings in Writ")
             }

@@ -33,7 +33,7 @@ const ADMINISTRATOR: &str = "Apply Invite ChangeTrust ObserveService AddChannel 
     PromoteNode RemoveNode TransferLeadership FinalizeUpgrade RotateKeys RetireKeys SetAdministratorRule SetDisclosureIndex SetDetections \
     StartReview SetReviewSettings";
 const EDGE: &str = "Subscribe ReportClassification RequestApproval WatchApproval UseGrant CancelApproval FinishApproval \
-    FindApprovals SuspendTemplate ReportDeployment ReportScript ServeQuery";
+    FindApprovals SuspendTemplate ReportDeployment ReportScript ServeQuery PublishFlows";
 
 #[test]
 fn the_table_lists_each_method_and_command_once() {

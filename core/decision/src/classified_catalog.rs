@@ -131,6 +131,10 @@ pub fn is_screened(
     let of_relation = masks.masks_of_relation(&name.schema, &name.relation);
     match of_relation.and_then(|it| it.get(&name.column)) {
         Some(mask) => matches!(mask.kind, MaskKind::HarmlessKeys { .. }),
-        None => tag.as_str() == FREE_TEXT_TAG,
+        None if tag.as_str() == FREE_TEXT_TAG => true,
+        // A flow says nothing about the other values in its target.
+        None => {
+            known.has_only_inherited_tags(&name) && needs_result_screening(relation, column, known)
+        }
     }
 }

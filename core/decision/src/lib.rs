@@ -6,6 +6,7 @@
 pub mod access_summary;
 mod classified_catalog;
 pub mod deployment;
+pub mod flows;
 pub mod kept_tags;
 pub mod limited_roles;
 pub mod logins;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text;
+use writ_model::flow::RecordedFlow;
 use writ_model::lineage::{DerivedColumn, SourceColumn};
 pub use writ_model::mask::UNCLASSIFIED;
 use writ_model::mask::{SAFE_VIEW_COLUMN, is_safe_view_tag};
@@ -12,6 +13,8 @@ use writ_model::{
     Catalog, Column, ColumnMasks, ColumnRef, Relation, RelationKind, StatementFacts, Tag,
 };
 use writ_policy::ColumnSensitivity;
+
+use crate::flows::KnownFlows;
 
 /// The tag of system catalog columns that expose other users' data, SQL or secrets.
 pub const SYSTEM_SENSITIVE: &str = "system.sensitive";
@@ -60,6 +63,8 @@ pub struct KnownColumns {
     pub(crate) trust_markers: HashMap<ColumnRef, Tag>,
     /// The tags that declare views safe.
     safe_views: BTreeMap<ColumnRef, Tag>,
+    /// The flows from which columns inherit further tags.
+    pub(crate) flows: KnownFlows,
 }
 
 impl KnownColumns {
@@ -79,6 +84,12 @@ impl KnownColumns {
         }
         merged.hide_keys_named_after_tagged_columns();
         merged
+    }
+
+    /// Adds the recorded flows of sensitive data (E12).
+    #[must_use]
+    pub fn with_flows(self, flows: &[RecordedFlow]) -> Self {
+        Self { flows: KnownFlows::new(flows), ..self }
     }
 
     /// Removes the harmless keys that have the name of a column with a manual tag. A document is often a copy of a row, and
@@ -155,9 +166,30 @@ impl KnownColumns {
         })
     }
 
-    /// Returns true if an override gives this column name a tag.
-    pub(crate) fn has_override_tag(&self, column: &ColumnRef) -> bool {
-        self.tagged_by_override.contains(column)
+    /// Returns the columns of a table that an override marks as harmless.
+    pub(crate) fn harmless_overrides_of(&self, schema: &str, table: &str) -> Vec<&ColumnRef> {
+        self.harmless.iter().filter(|it| it.schema == schema && it.relation == table).collect()
+    }
+
+    /// Returns true if the column's mask may show some keys of its documents.
+    pub(crate) fn has_harmless_keys(&self, column: &ColumnRef) -> bool {
+        self.harmless_keys.contains_key(column)
+    }
+
+    /// Returns a column from which `column` has inherited `tag`.
+    #[must_use]
+    pub fn source_of_tag(&self, column: &ColumnRef, tag: &Tag) -> Option<ColumnRef> {
+        let mut flows = self.flows.tagging(column, self.has_harmless_override(column));
+        let recorded = flows.find(|it| it.flow.tags.contains(tag) && it.flow.source != *column)?;
+        Some(recorded.flow.source.clone())
+    }
+
+    /// Returns true if the column has tags from flows, and none from a scan or an override.
+    pub(crate) fn has_only_inherited_tags(&self, column: &ColumnRef) -> bool {
+        let columns = self.column_tags_of_relation(&column.schema, &column.relation);
+        let own_tags = columns.and_then(|columns| columns.get(&column.column));
+        let mut flows = self.flows.tagging(column, self.has_harmless_override(column));
+        own_tags.is_none_or(Vec::is_empty) && flows.next().is_some()
     }
 
     /// Returns true if an override marks this column name as harmless.
@@ -367,8 +399,15 @@ pub fn add_sensitive_user_columns(
     is_own: impl Fn(&Relation) -> bool,
     mut found: Vec<ColumnSensitivity>,
 ) -> Vec<ColumnSensitivity> {
+    let mut inherited = BTreeSet::new();
     for relation in catalog.relations() {
         if has_own_rows(relation.kind) && !relation.is_system() && !is_temporary(relation) {
+            known.flows.collect_tags(
+                relation,
+                |it| known.has_harmless_override(it),
+                &mut inherited,
+            );
+
             let known = known.column_tags_of_relation(&relation.schema, &relation.name);
             // The rows of a foreign table exist before the table is created.
             let own = relation.kind != RelationKind::ForeignTable && is_own(relation);
@@ -384,7 +423,25 @@ pub fn add_sensitive_user_columns(
             entry.harmless_keys.clone_from(keys);
         }
     }
-    add_derived_columns(catalog, known, derived, found)
+    add_derived_columns(catalog, known, derived, add_inherited_tags(inherited, found))
+}
+
+/// Returns the `own` tags of all columns, after the `inherited` ones that add to them. Audit records use a column's last tag.
+fn add_inherited_tags(
+    mut inherited: BTreeSet<(ColumnRef, Tag)>,
+    own: Vec<ColumnSensitivity>,
+) -> Vec<ColumnSensitivity> {
+    if inherited.is_empty() {
+        return own;
+    }
+    for entry in own.iter().filter(|entry| entry.harmless_keys.is_empty()) {
+        inherited.remove(&(entry.column.clone(), entry.tag.clone()));
+    }
+    inherited
+        .into_iter()
+        .map(|(column, tag)| ColumnSensitivity::new(column, tag))
+        .chain(own)
+        .collect()
 }
 
 /// Returns the `sensitive` columns together with the columns that are computed from them.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use writ_decision::flows::SessionFlowState;
 use writ_decision::sensitivity::{KnownColumns, ServerColumn};
 use writ_decision::simulation::{CatalogSnapshot, SimulatedSession};
 use writ_model::approval::deployment::RecordedQuery;
@@ -161,7 +162,13 @@ impl EngineCatalog for MysqlSnapshot {
         sql: &str,
     ) -> SimulatedOutcome {
         let policy = session.policy_context();
-        let request = MysqlRequest { policy, database: &self.tables, names: &self.names, masks };
+        let request = MysqlRequest {
+            policy,
+            database: &self.tables,
+            names: &self.names,
+            masks,
+            session: SessionFlowState::empty(),
+        };
         let outcome =
             request.decide(sql.as_bytes(), |facts| Arc::new(request.evaluate_policy(facts)));
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use writ_decision::flows::SessionFlowState;
 use writ_decision::sensitivity::{KnownColumns, ServerColumn};
 use writ_decision::simulation::{CatalogSnapshot, SimulatedSession};
 use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
@@ -165,7 +166,8 @@ impl EngineCatalog for PostgresSnapshot {
         let shared = ClassifiedCatalog { catalog, known, sensitive, renames };
 
         let policy = session.policy_context();
-        let request = DecisionRequest { policy, names, catalog, sensitive, masks, shared };
+        let session = SessionFlowState::empty();
+        let request = DecisionRequest { policy, names, catalog, sensitive, masks, shared, session };
         let outcome = request.decide(sql);
 
         SimulatedOutcome {

@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 use crate::credential::{ClientCertificate, CloudCredential, VaultRef};
 use crate::disclosure::DisclosureIndex;
 pub use crate::engine::DatabaseEngine;
+use crate::flow::RecordedFlow;
 use crate::ids::{
     ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, GroupName, PrincipalId, Tag,
 };
@@ -277,6 +278,8 @@ pub struct EdgeConfig {
     pub databases: BTreeMap<DatabaseName, Database>,
     /// The column classifications of each database.
     pub classifications: BTreeMap<DatabaseName, Vec<ColumnClassification>>,
+    /// The recorded flows of sensitive data in each database that has any.
+    pub flows: BTreeMap<DatabaseName, Vec<RecordedFlow>>,
     /// The policy set; empty means: the default pack alone.
     pub policies: Vec<PolicyFile>,
     /// Keys that verify tokens.
@@ -355,6 +358,12 @@ impl PrincipalLookup for EdgeConfig {
 }
 
 impl EdgeConfig {
+    /// Returns the recorded flows of a database.
+    #[must_use]
+    pub fn flows_of(&self, database: &DatabaseName) -> &[RecordedFlow] {
+        self.flows.get(database).map_or(&[], Vec::as_slice)
+    }
+
     /// Resolves `id` and its delegation chain.
     pub fn actor(&self, id: &PrincipalId) -> Result<Actor, ActorError> {
         resolve_actor(&self.principals, id)

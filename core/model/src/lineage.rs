@@ -104,29 +104,3 @@ pub struct Lineage {
     /// positions are not certain, so `outputs` may lack a source.
     pub is_positional: bool,
 }
-
-/// A column that a statement fills.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum AssignedColumn {
-    /// The column with this name.
-    Named(String),
-    /// The column at this position, counted from 0.
-    Position(usize),
-    /// Each column, from the source's column of the same name.
-    AllByName,
-    /// Each column, from the source's column of the same name or position.
-    All,
-}
-
-/// An assignment of values that are computed from other columns. Its names are unqualified and not resolved.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ColumnAssignment {
-    /// The table that is written.
-    pub table: String,
-    /// The column that is written.
-    pub column: AssignedColumn,
-    /// The tables that the statement reads.
-    pub source_tables: std::collections::BTreeSet<String>,
-    /// The columns that the values are computed from.
-    pub source_columns: std::collections::BTreeSet<String>,
-}

@@ -70,7 +70,10 @@ impl StatementAnalyzer<'_> {
     fn trace_select_list(&self) -> Option<ColumnFlows> {
         let tokens = self.tokens;
         let list_start = (0..tokens.len()).find(|at| !starts_select_list(tokens.keyword(*at)))?;
-        let list_end = find_top_level_keyword(tokens, "from")?;
+        let list_end = tokens.find_keyword(0..tokens.len(), &["from"]);
+        if list_end == tokens.len() {
+            return None;
+        }
 
         let mut flows = ColumnFlows::default();
         for item in tokens.split_at_commas(list_start..list_end) {
@@ -87,8 +90,11 @@ impl StatementAnalyzer<'_> {
     /// receive those values.
     fn trace_assigned_values(&self, targets: &[usize]) -> Option<ColumnFlows> {
         let tokens = self.tokens;
-        let values_start = find_top_level_keyword(tokens, "set")?;
-        let values_end = find_top_level_keyword(tokens, "where").unwrap_or(tokens.len());
+        let values_start = tokens.find_keyword(0..tokens.len(), &["set"]);
+        let values_end = tokens.find_keyword(0..tokens.len(), &["where"]);
+        if values_start == tokens.len() {
+            return None;
+        }
 
         let mut flows = ColumnFlows::default();
         for at in values_start..values_end {
@@ -111,11 +117,6 @@ impl StatementAnalyzer<'_> {
             None => Vec::new(),
         }
     }
-}
-
-/// Returns the position of the first `word` that is not inside parentheses.
-fn find_top_level_keyword(tokens: &Tokens, word: &str) -> Option<usize> {
-    tokens.top_level(0..tokens.len()).find(|at| tokens.keyword(*at) == word)
 }
 
 /// Returns true for `column`, `table.column` or `*`, with an optional `AS alias`.

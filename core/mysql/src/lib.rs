@@ -223,7 +223,10 @@ pub fn analyze(
     let column_flows = analyzer.trace_columns();
     let shows_session_sql = masking::shows_session_sql(&analyzer, masks);
     let masked = masking::apply_masks(analyzer, masks);
-    let literals = Some(literal_spans(&tokens));
+
+    let is_literal = |at: &usize| matches!(tokens.kind(*at), TokenKind::String | TokenKind::Number);
+    let literal_positions = (0..tokens.len()).filter(is_literal);
+    let literals = Some(literal_positions.map(|at| tokens.span(at..at + 1)).collect());
 
     // The SQL to send has no comments. The server accepts a statement that has only a comment, but
     // not an empty one, so such a statement becomes one that does nothing.
@@ -242,12 +245,6 @@ fn dollar_quote_probe_analysis() -> StatementAnalysis {
         literals: Some(Vec::new()),
         ..StatementAnalysis::default()
     }
-}
-
-/// Returns the bytes of the SQL that each string and each number covers.
-fn literal_spans(tokens: &Tokens) -> Vec<Range<usize>> {
-    let is_literal = |at: &usize| matches!(tokens.kind(*at), TokenKind::String | TokenKind::Number);
-    (0..tokens.len()).filter(is_literal).map(|at| tokens.span(at..at + 1)).collect()
 }
 
 /// Returns the SQL with `max` in each `WAIT n` that is longer, or `None` if it has no such clause. Nowhere else can a

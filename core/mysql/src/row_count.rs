@@ -21,8 +21,15 @@ pub fn replace_row_count(
     let tokens = tokenize(sql, version, is_latin1).ok()?;
     let items: HashSet<_> = select_items(&tokens).into_iter().collect();
 
+    let is_call = |at: usize| {
+        tokens.identifier(at) == Some("row_count")
+            && tokens.is_symbol(at + 1, b'(')
+            && tokens.is_symbol(at + 2, b')')
+            && !tokens.is_symbol(before(at), b'.')
+    };
+
     let mut edits = Vec::new();
-    for start in (0..tokens.len()).filter(|at| is_row_count_call(&tokens, *at)) {
+    for start in (0..tokens.len()).filter(|at| is_call(*at)) {
         let call = start..start + 3;
         let mut value = format!("CAST({count} AS SIGNED)");
         // The server names a column without an alias after its text.
@@ -32,13 +39,6 @@ pub fn replace_row_count(
         edits.push(Edit { range: tokens.span(call), sql: value });
     }
     Some(splice(&tokens.sql, edits))
-}
-
-fn is_row_count_call(tokens: &Tokens, at: usize) -> bool {
-    tokens.identifier(at) == Some("row_count")
-        && tokens.is_symbol(at + 1, b'(')
-        && tokens.is_symbol(at + 2, b')')
-        && !tokens.is_symbol(before(at), b'.')
 }
 
 /// Returns the items of the outermost select list.

@@ -48,7 +48,6 @@ pub use impact::{
     is_undone_by_rollback,
 };
 pub use index_order::{indexes_ordered_by_masks, probes_index_order};
-pub use lineage::assignments::column_assignments;
 pub use lineage::{HashParameter, MaskComputation, MaskUses, unmasked_view_columns};
 pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
 pub use mask_sql::write_back::{AssignedNumber, MaskWriteBack, OmissionRule, ZeroMaskUses};

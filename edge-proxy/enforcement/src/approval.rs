@@ -203,6 +203,8 @@ pub enum ApprovalUpdate {
     },
     /// The request ended without a grant, or the grant does not cover the statement.
     Ended(String),
+    /// The answer to a [`crate::FlowPublication`]. An error says why some edge may lack the tags.
+    FlowsPublished(Result<(), String>),
 }
 
 /// The part of a request that does not depend on its session.

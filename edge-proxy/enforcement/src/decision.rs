@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use writ_audit::record::DecisionKind;
 use writ_audit::{EncodedInputs, EncodedStatement, StatementProfile};
+use writ_decision::flows::StatementFlows;
+use writ_model::flow::{ColumnFlow, EXPOSURE_RULE};
 use writ_model::sqlstate::SqlState;
 use writ_model::{Decision, StatementFacts, Verdict};
 
@@ -57,6 +59,8 @@ pub struct StatementDecision {
     pub is_measured: bool,
     /// The indexed columns whose real values the statement can reveal, if there are any.
     pub disclosure: Option<Arc<DisclosurePlan>>,
+    /// What must happen because of the sensitive data that the statement stores, if anything must (E12).
+    pub flows: Option<Arc<StatementFlows>>,
 }
 
 /// An engine's own decision type, which wraps a [`StatementDecision`].
@@ -79,6 +83,16 @@ impl StatementDecision {
     #[must_use]
     pub fn is_denied(&self) -> bool {
         matches!(self.policy.verdict, Verdict::Deny(_))
+    }
+
+    /// Returns the copies into existing columns because of which the statement is held. Most holds have none.
+    #[must_use]
+    pub fn exposures(&self) -> &[ColumnFlow] {
+        let is_held_for_them = self.policy.rules.iter().any(|rule| rule.as_str() == EXPOSURE_RULE);
+        match &self.flows {
+            Some(flows) if is_held_for_them => &flows.exposures,
+            _ => &[],
+        }
     }
 
     /// Returns the decision to record if `rule` overrides that of policy: a template allows, and a budget denies.

@@ -38,6 +38,7 @@ pub use admission::engine::{
     AdmissionEvent, AdmissionKind, Engine, EngineContext, HoldCheck, HoldPlan, SubmissionResult,
     TemplateSubmission,
 };
+pub use admission::flows::FlowPublication;
 pub use admission::hold::{HeldStatement, RecheckState};
 pub use admission::permit::{Permit, PreparePermit, UsedGrant};
 pub use admission::start::{ReadyRequest, RequestStart};

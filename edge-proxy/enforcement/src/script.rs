@@ -341,6 +341,10 @@ fn find_obstacle<D: EngineDecision>(
             "remove it; a script is one transaction, unless you request it with --no-transaction";
         return Some(("controls the transaction", hint));
     }
+    if !preview.decision.exposures().is_empty() {
+        let hint = "run that statement by itself first, so that a DBA can tag its target or declare it harmless";
+        return Some(("copies sensitive data into a column that lacks its tag", hint));
+    }
     if has_any_kind(&[K::Cursor, K::Prepare, K::CopyIn, K::CopyOut]) {
         let hint = "write it as plain SQL, or use `writ migrate`";
         return Some(("uses a cursor, a prepared statement or COPY", hint));

@@ -29,6 +29,8 @@ pub enum Effect {
     Sync(u64),
     /// Ask for an approval; answer with [`crate::session::Session::on_approval`].
     RequestApproval(Box<ApprovalSubmission>),
+    /// Publish flows of sensitive data, and answer with [`crate::Session::on_approval`].
+    PublishFlows(std::sync::Arc<writ_enforcement::FlowPublication>),
     /// Run a statement and roll it back; answer with [`crate::session::Session::on_dry_run`].
     DryRun(Box<DryRunRequest>),
     /// Use the grant; answer with [`crate::session::Session::on_approval`].

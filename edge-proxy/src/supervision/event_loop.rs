@@ -253,6 +253,12 @@ pub(crate) fn execute_admission_event(task: &mut impl EngineTask, event: Admissi
     match event {
         AdmissionEvent::Sync(seq) => task.supervisor().services.spool.request_sync(seq),
         AdmissionEvent::RequestApproval(request) => request_approval(task, *request),
+        AdmissionEvent::PublishFlows(publication) => {
+            let profile = task.profile().clone();
+            let supervisor = task.supervisor();
+            let notifier = supervisor.approval_notifier(publication.number);
+            supervisor.services.approvals.publish_flows(&publication, &profile, notifier);
+        }
         AdmissionEvent::UseGrant { number, id, digest } => {
             task.supervisor().use_grant(number, id, digest);
         }

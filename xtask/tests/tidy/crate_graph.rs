@@ -23,7 +23,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("writ-proto", &["writ-model"]),
     ("writ-node", &["writ-model", "writ-proto"]),
     ("writ-control-core", &["writ-model", "writ-policy"]),
-    ("writ-enforcement", &["writ-model", "writ-policy", "writ-audit"]),
+    ("writ-enforcement", &["writ-model", "writ-policy", "writ-decision", "writ-audit"]),
     (
         "writ-edge-postgres",
         &[

@@ -27,6 +27,10 @@ use crate::output::{
 };
 use crate::settings::ClientSettings;
 
+/// The two ways to approve a copy of sensitive data into a column that lacks its tag.
+const EXPOSURE_CHOICES: &str =
+    "`approve` tags and masks the target; `approve --harmless` lets this copy through unmasked";
+
 /// Maximum number of consecutive empty lines in a statement that are shown verbatim.
 const BLANK_LINES_MAX: usize = 3;
 /// Maximum indentation in a statement that is shown verbatim, in bytes.
@@ -48,7 +52,14 @@ pub(crate) async fn run(
         }
         ApprovalsCommand::List { all } => list(settings, &mut admin, all).await,
         ApprovalsCommand::Show { id, lake } => show(settings, &mut admin, id, lake).await,
-        ApprovalsCommand::Approve { id, sessions, reason } => {
+        ApprovalsCommand::Approve { id, harmless: true, reason, sessions: _ } => {
+            let declaration = v1::DeclareHarmless { id: id.clone(), reason };
+            client::submit(&mut admin, Command::DeclareHarmless(declaration)).await?;
+            let text = format!("the copy in {id} is declared harmless; its target gets no tag");
+            print_result(settings.format, &text, &json!({ "id": id, "harmless": true }));
+            Ok(CommandOutcome::Done)
+        }
+        ApprovalsCommand::Approve { id, harmless: false, sessions, reason } => {
             // Zero approves a single session, if only one is waiting.
             let sessions = sessions.unwrap_or(0);
             let vote_yes = v1::VoteApproval { id, approve: true, reason, sessions };
@@ -154,8 +165,14 @@ async fn show(
     let table_users = impact::fetch_recent_table_users(settings, lake, &request).await;
 
     // `row` is the object that is printed. In the table format, the details are added to it.
+    let exposed_to = approval.exposed_to.clone();
     let mut row = approval_row(approval, now_micros());
     row["impact"] = impact::impact_json(&request, &table_users);
+    if request.is_for_exposure() {
+        row["exposed_to"] = json!(exposed_to);
+        details.push(("Without a tag, readable by", exposed_to));
+        details.push(("Choices", EXPOSURE_CHOICES.to_owned()));
+    }
     details.extend(impact::impact_lines(&request, &table_users));
     if let Some(change) = &request.config {
         details.extend(config_change_sections(&row, change));
@@ -364,6 +381,11 @@ fn describe_status(approval: &v1::Approval) -> String {
         v1::ApprovalStatus::Granted => describe_granted_status(approval),
         v1::ApprovalStatus::Used if approval.config_change().is_some() => {
             format!("{id} is approved, and the change was made")
+        }
+        v1::ApprovalStatus::Used
+            if approval.request.as_ref().is_some_and(|it| it.is_for_exposure()) =>
+        {
+            format!("{id} is approved; this copy needs no further approval")
         }
         status => format!("{id} is {}", status_word(status)),
     };

@@ -24,13 +24,14 @@ const VERSION_CHARS_MAX: usize = 40;
 const DESTINATION_CHARS_MAX: usize = 100;
 /// The kinds of event that change the configuration, with their labels and the JSON pointer to
 /// their subject.
-const CONFIG_EVENT_KINDS: [(&str, &str, &str); 20] = [
+const CONFIG_EVENT_KINDS: [(&str, &str, &str); 21] = [
     ("policies_applied", "Policies applied", ""),
     ("environment_set", "Environment saved", "/environment/name"),
     ("database_set", "Database saved", "/database/name"),
     ("database_removed", "Database removed", "/name"),
     ("classification_overridden", "Column classified by hand", "/database"),
     ("classification_reset", "Classification reset", "/database"),
+    ("flows_declared_harmless", "Copy declared harmless", "/database"),
     ("principal_added", "Account added", "/principal/id"),
     ("principal_disabled", "Account disabled", "/id"),
     ("principal_enabled", "Account enabled", "/id"),

@@ -42,6 +42,11 @@ pub enum ApprovalCommand {
         /// The time of the voter's login at an identity provider, if the voter used one.
         authenticated_at: Option<Timestamp>,
     },
+    /// Decides a request about a copy of sensitive data without tagging its target.
+    DeclareHarmless {
+        id: ApprovalId,
+        reason: String,
+    },
     /// Casts the vote of a button in Slack.
     #[serde(skip)]
     VoteInSlack(Box<SlackVote>),

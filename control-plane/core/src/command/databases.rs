@@ -1,7 +1,8 @@
 //! The commands for environments, databases and column classifications.
 
 use writ_model::config::{ColumnClassification, Database, Environment};
-use writ_model::{ColumnRef, DatabaseName, Tag};
+use writ_model::flow::ColumnFlow;
+use writ_model::{ColumnRef, DatabaseKey, DatabaseName, Epoch, PrincipalId, Tag};
 
 /// A command that acts on environments or databases. A user may give a database's name as
 /// `ENVIRONMENT/NAME`.
@@ -21,6 +22,17 @@ pub enum DatabaseCommand {
     ReportClassification {
         database: DatabaseName,
         columns: Vec<ColumnClassification>,
+    },
+    /// Tags the new columns that `principal` is about to fill from sensitive ones.
+    RecordFlows {
+        database: DatabaseName,
+        flows: Vec<ColumnFlow>,
+        principal: PrincipalId,
+    },
+    /// Reports that every edge has the epoch `through`, or cannot serve statements.
+    ConfirmFlows {
+        database: DatabaseKey,
+        through: Epoch,
     },
     OverrideClassification {
         database: DatabaseName,

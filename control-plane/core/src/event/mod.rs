@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::config::{ColumnClassification, Database, Environment, PolicyFile, TokenKey};
 use writ_model::detection::Finding;
 use writ_model::disclosure::DisclosureSettings;
+use writ_model::flow::ColumnFlow;
 use writ_model::{
     ApprovalId, AuthenticationFacts, BindingDigest, ChannelName, ColumnRef, DatabaseKey,
     DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName, Principal, PrincipalId,
@@ -120,6 +121,24 @@ pub enum Event {
     ClassificationReset {
         database: DatabaseKey,
         column: ColumnRef,
+    },
+    /// The targets of these flows get their tags (E12).
+    FlowsRecorded {
+        database: DatabaseKey,
+        flows: Vec<ColumnFlow>,
+        /// The principal that wants to copy the data. `None` if the flows were recovered after a restore.
+        principal: Option<PrincipalId>,
+    },
+    /// Every edge has the flows that were pending in the epoch `through`, or cannot serve their targets.
+    FlowsConfirmed {
+        database: DatabaseKey,
+        through: Epoch,
+    },
+    /// Data may take these flows although their targets do not get their tags.
+    FlowsDeclaredHarmless {
+        database: DatabaseKey,
+        flows: Vec<ColumnFlow>,
+        reason: String,
     },
     PoliciesApplied {
         files: Vec<PolicyFile>,

@@ -118,6 +118,9 @@ impl Event {
             | Self::ClassificationDetected { .. }
             | Self::ClassificationOverridden { .. }
             | Self::ClassificationReset { .. }
+            | Self::FlowsRecorded { .. }
+            | Self::FlowsConfirmed { .. }
+            | Self::FlowsDeclaredHarmless { .. }
             | Self::PoliciesApplied { .. }
             | Self::TokenKeyAdded { .. }
             | Self::TokenRevoked { .. }

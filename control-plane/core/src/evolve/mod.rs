@@ -54,6 +54,18 @@ impl ControlState {
     }
 }
 
+/// A pattern that matches the events that change the tags of columns.
+macro_rules! classification_events {
+    () => {
+        Event::ClassificationDetected { .. }
+            | Event::ClassificationOverridden { .. }
+            | Event::ClassificationReset { .. }
+            | Event::FlowsRecorded { .. }
+            | Event::FlowsConfirmed { .. }
+            | Event::FlowsDeclaredHarmless { .. }
+    };
+}
+
 /// Applies one event to `state`. This never fails: an event about a missing object changes nothing.
 /// The match is exhaustive, so that no event kind is forgotten. Some events exist only for the
 /// audit trail.
@@ -120,9 +132,7 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         }
         Event::DatabaseSet { database, key } => apply_database_set(state, database, key.as_ref()),
         Event::DatabaseRemoved { name } => databases::apply_database_removed(state, name),
-        Event::ClassificationDetected { .. } => evolve_classification(state, &envelope.event),
-        Event::ClassificationOverridden { .. } => evolve_classification(state, &envelope.event),
-        Event::ClassificationReset { .. } => evolve_classification(state, &envelope.event),
+        classification_events!() => classifications::evolve(state, envelope),
 
         // The fleet of nodes.
         Event::WorkloadAdmitted { .. } => fleet::apply_admitted(state, envelope),
@@ -186,21 +196,6 @@ fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ApprovalRevoked { id, reason } => approvals::apply_ended(state, id, Revoked, reason),
         Event::ApprovalConfirmed { id, expires_at } => {
             approvals::apply_confirmed(state, at, id, *expires_at);
-        }
-        _ => {}
-    }
-}
-
-fn evolve_classification(state: &mut ControlState, event: &Event) {
-    match event {
-        Event::ClassificationDetected { database, columns, is_continuation } => {
-            classifications::apply_detected(state, database, columns, *is_continuation);
-        }
-        Event::ClassificationOverridden { database, classification } => {
-            classifications::apply_overridden(state, database, classification);
-        }
-        Event::ClassificationReset { database, column } => {
-            classifications::apply_reset(state, database, column);
         }
         _ => {}
     }

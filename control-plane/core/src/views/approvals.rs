@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use writ_model::approval::impact::{RowCounts, display_name};
+use writ_model::flow::{ColumnFlow, describe_flows};
 use writ_model::text::{display_identifier, format_thousands, pluralize};
 use writ_model::{PrincipalId, PrincipalKind};
 
@@ -68,6 +69,15 @@ fn describe_with_verbs(request: &ApprovalRequest, wants_to: &str, wants: &str) -
         Some(person) => format!(", acting for {person},"),
         None => String::new(),
     };
+    if !request.exposures().is_empty() {
+        let copies = describe_flows(request.exposures());
+        let database = &request.database;
+        return format!(
+            "{who}{behalf} {wants_to} copy {copies}, in {}/{database}",
+            request.environment
+        );
+    }
+
     let action = describe_action(request);
     let place = describe_place(request);
     let unlimited = if has_no_row_limit(request) { ", with no row limit" } else { "" };
@@ -107,6 +117,10 @@ const MANY_ROWS: u64 = 1_000;
 /// Returns the reason why approving the request needs special care, or `None` if it does not.
 #[must_use]
 pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
+    if !request.exposures().is_empty() {
+        return Some("An approval masks the target for everybody who may not see the source's tags, including applications.".to_owned());
+    }
+
     let has_kind = |kinds: &[&str]| request.kinds.iter().any(|kind| kinds.contains(&kind.as_str()));
 
     // Add up the rows that a dry run changed, over all tables.
@@ -180,6 +194,11 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
     }
     if request.config().is_some() {
         return "allow this change".to_owned();
+    }
+    if !request.exposures().is_empty() {
+        let targets: BTreeSet<String> =
+            request.exposures().iter().map(ColumnFlow::target_name).collect();
+        return format!("tag and mask {}", format_tables(&targets));
     }
 
     // Observe mode and emergency access are special kinds of request for temporary access.
@@ -409,7 +428,8 @@ fn format_tables(tables: &BTreeSet<String>) -> String {
 }
 
 /// Lists the first `count` of `names`, and counts the others.
-pub(crate) fn format_truncated_name_list(mut names: Vec<String>, count: usize) -> String {
+#[must_use]
+pub fn format_truncated_name_list(mut names: Vec<String>, count: usize) -> String {
     let more = names.len().saturating_sub(count);
     names.truncate(count);
     names.extend((more > 0).then(|| format!("{more} more")));

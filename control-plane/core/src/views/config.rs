@@ -25,18 +25,20 @@ impl ControlState {
         let mut principals: BTreeMap<_, _> =
             self.principals.iter().map(|(id, it)| (id.clone(), it.clone())).collect();
         principals.append(&mut base.principals);
-        EdgeConfig {
-            principals,
-            classifications: columns
-                .map(|(_, name, of)| (name.clone(), of.effective_classifications()))
-                .collect(),
-            ..base
+
+        let mut config = EdgeConfig { principals, ..base };
+        for (_, name, known) in columns {
+            config.classifications.insert(name.clone(), known.effective_classifications());
+            if known.flows.count() > 0 {
+                config.flows.insert(name.clone(), known.flows.to_list());
+            }
         }
+        config
     }
 
     /// Returns the configuration for the edges of `environment`, or for lakes if it is `None`.
     ///
-    /// The large parts are left out: stored principals and column classifications.
+    /// The large parts are left out: stored principals, column classifications and flows.
     #[must_use]
     pub fn base_config(&self, environment: Option<&EnvironmentName>) -> EdgeConfig {
         let peers = Self::allowed_peers(&self.nodes, environment);

@@ -509,7 +509,7 @@ LIMIT {limit}",
         sql: "
 SELECT time, actor, kind, payload
 FROM control_events
-WHERE kind NOT LIKE 'approval_%' AND kind NOT LIKE 'node_%' AND kind <> 'classification_detected'
+WHERE kind NOT LIKE 'approval_%' AND kind NOT LIKE 'node_%' AND kind NOT IN ('classification_detected', 'flows_confirmed')
   AND actor = {person}
   AND time >= {since}
   AND time < {until}

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use writ_model::approval::template::RULE_PREFIX as TEMPLATE_RULE_PREFIX;
 use writ_model::config::{DatabaseEngine, PolicyFile};
+use writ_model::flow::{EXPOSURE_RULE, OBSERVED_EXPOSURE_RULE, UNPUBLISHED_RULE};
 use writ_model::{
     Actor, AuthenticationFacts, ColumnMasks, ColumnRef, Decision, DelegatedContext, HoldTerms,
     Limits, MaskKind, OpaqueReason, PrincipalKind, RuleId, SessionChannel, StatementFacts, Usage,
@@ -391,7 +392,10 @@ impl RecordedDecision<'_> {
             _ if self.rule_ids().any(|it| it == OBSERVED_REFUSAL_RULE) => {
                 return matches!(decision.verdict, Verdict::Deny(_));
             }
-            _ if self.rule_ids().any(|it| it == BUDGET_EXHAUSTED_RULE) => {
+            _ if self.rule_ids().any(|it| {
+                [BUDGET_EXHAUSTED_RULE, EXPOSURE_RULE, UNPUBLISHED_RULE].contains(&it)
+            }) =>
+            {
                 return !matches!(decision.verdict, Verdict::Deny(_));
             }
             _ if self.is_template_run() || self.rule_ids().any(|it| it == OBSERVED_HOLD_RULE) => {
@@ -402,7 +406,7 @@ impl RecordedDecision<'_> {
         };
 
         let of_policy = self.rule_ids().filter(|it| {
-            ![OBSERVED_HOLD_RULE, READ_UNTRUSTED_TEXT_RULE].contains(it)
+            ![OBSERVED_HOLD_RULE, OBSERVED_EXPOSURE_RULE, READ_UNTRUSTED_TEXT_RULE].contains(it)
                 && !it.starts_with(TEMPLATE_RULE_PREFIX)
         });
         verdict == decision.verdict.as_str()

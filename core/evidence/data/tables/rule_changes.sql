@@ -14,6 +14,10 @@ SELECT time, event_seq, kind, actor,
         WHEN 'classification_reset' THEN
             said(payload, 'database') || ' ' || said(payload, 'column', 'schema')
             || '.' || said(payload, 'column', 'relation') || '.' || said(payload, 'column', 'column')
+        WHEN 'flows_declared_harmless' THEN
+            said(payload, 'database') || ' ' || coalesce(payload ->> '$.flows[0].target.schema', '')
+            || '.' || coalesce(payload ->> '$.flows[0].target.relation', '') || '.' || coalesce(payload ->> '$.flows[0].target.column', '')
+            || ', ' || coalesce(json_array_length(payload, '$.flows'), 0) || ' in all'
         WHEN 'deployment_started' THEN said(payload, 'id') || ': ' || said(payload, 'summary')
         WHEN 'deployment_ended' THEN said(payload, 'id') || ': ' || said(payload, 'reason')
         WHEN 'deployment_reported' THEN

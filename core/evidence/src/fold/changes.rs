@@ -185,6 +185,11 @@ fn describe_rule_change(kind: &str, payload: &Value) -> Option<String> {
                 tag => format!("{column} is {tag}"),
             }
         }
+        "flows_declared_harmless" => {
+            let flows = payload.pointer("/flows").and_then(Value::as_array);
+            let count = flows.map_or(0, Vec::len);
+            format!("{}, {count} in all", describe_column(payload, "/flows/0/target"))
+        }
         "classification_reset" => describe_column(payload, "/column"),
 
         "deployment_started" => format!("{}: {}", field("/id"), field("/summary")),

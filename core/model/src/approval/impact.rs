@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::flow::ColumnFlow;
 use crate::text::{display_identifier, pluralize};
 
 /// The maximum number of entries in each list of a report.
@@ -223,6 +224,9 @@ pub struct Impact {
     pub views: BTreeSet<DependentView>,
     /// The sensitive columns that it copies.
     pub flows: BTreeSet<SensitiveFlow>,
+    /// The copies into existing columns that lack the source's tags. If there are any, the request decides only these.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exposures: Vec<ColumnFlow>,
     /// The locks that its DDL takes.
     pub locks: BTreeSet<TableLock>,
     /// The dry run, or `None` if the rules ask for none.
@@ -287,6 +291,7 @@ impl Impact {
         }
 
         let sections = [
+            ("Copies", self.exposures.iter().map(ColumnFlow::describe).collect()),
             ("Dry run", self.describe_dry_run()),
             ("Limit", self.describe_limit()),
             ("Writes", self.writes.iter().map(describe_written_table).collect()),

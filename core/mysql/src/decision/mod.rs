@@ -1,11 +1,13 @@
 //! Decides one statement for a MySQL or MariaDB database.
 
+mod flows;
 mod snapshot;
 
 use std::sync::Arc;
 
 use writ_decision::SensitiveColumns;
 use writ_decision::deployment::{UnapprovedEffects, hold_unapproved_effects};
+use writ_decision::flows::{FlowContext, SessionFlowState, StatementFlows, hold_exposures};
 use writ_decision::mask_refusals::{DEFAULT_ACCESS_HINT, computation_refusal, unmaskable_denial};
 use writ_decision::missing_features::missing_feature_refusal;
 use writ_decision::observe::apply_observe_mode;
@@ -13,9 +15,8 @@ use writ_decision::opaque::{
     APPROVAL_REQUEST_COMMENT, is_denied_as_opaque, suggest_approval_comment,
 };
 use writ_decision::rare_sql::{self, RARE_SQL_RULE, REWRITE_CHECK_RULE};
-use writ_decision::renames::{explain_override_change, renamed_column_ref};
 use writ_decision::sensitivity::{
-    KnownColumns, SYSTEM_SENSITIVE, ServerColumn, add_sensitive_user_columns, column_ref,
+    KnownColumns, SYSTEM_SENSITIVE, ServerColumn, add_sensitive_user_columns,
 };
 use writ_model::engine::DatabaseEngine;
 use writ_model::lineage::generated_columns;
@@ -23,7 +24,7 @@ use writ_model::mask::MaskMisuse;
 use writ_model::mask::{SERVER_ACTIVITY_TAG, SERVER_STATISTICS_TAG};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
-    ColumnMasks, ColumnRef, Decision, Denial, OpaqueReason, StatementFacts, StatementKind, Verdict,
+    ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, StatementKind, Verdict,
 };
 use writ_policy::session::deployment::DROP_RULE;
 use writ_policy::session::{PolicyContext, builtin_denial};
@@ -96,6 +97,8 @@ pub struct MysqlRequest<'a> {
     pub names: &'a NameScope,
     /// The principal's masks.
     pub masks: &'a ColumnMasks,
+    /// What the session's earlier statements mean for flows of sensitive data.
+    pub session: &'a SessionFlowState,
 }
 
 /// The outcome of deciding one statement.
@@ -109,6 +112,8 @@ pub struct MysqlOutcome {
     pub sqlstate: SqlState,
     /// A query that returns 0 if a deployment's held statement discards no data, and so needs no approval.
     pub data_check: Option<String>,
+    /// What must happen because of the sensitive data that the statement stores, if anything must (E12).
+    pub flows: Option<Arc<StatementFlows>>,
 }
 
 impl MysqlRequest<'_> {
@@ -161,18 +166,42 @@ impl MysqlRequest<'_> {
         // A deployment's statement can still be held for approval. `data_check` is then an optional
         // query that tells whether the data that it would drop exists.
         let data_check = self.apply_deployment_guard(&analysis, &mut decision);
-        MysqlOutcome { analysis, decision, sqlstate: error_code, data_check }
+        let flows = self.follow_tags(&analysis, &mut decision);
+        MysqlOutcome { analysis, decision, sqlstate: error_code, data_check, flows }
+    }
+
+    /// Returns the flows of sensitive data in a statement that may run, and holds it if it exposes any (E12).
+    fn follow_tags(
+        &self,
+        analysis: &StatementAnalysis,
+        decision: &mut Arc<Decision>,
+    ) -> Option<Arc<StatementFlows>> {
+        if matches!(decision.verdict, Verdict::Deny(_)) {
+            return None;
+        }
+
+        let ClassifiedMysqlCatalog { catalog, known, sensitive } = self.database;
+        let context = FlowContext {
+            facts: &analysis.facts,
+            catalog: &catalog.shared,
+            // DDL commits at once.
+            committed: &catalog.shared,
+            sensitive,
+            known,
+            masks: self.masks,
+            session: self.session,
+        };
+        let uses_variables = analysis.session.uses_variables;
+        let flows =
+            flows::trace_flows(&analysis.sql, catalog, self.names, uses_variables, context)?;
+
+        hold_exposures(&self.policy, &flows, Arc::make_mut(decision));
+        Some(Arc::new(flows))
     }
 
     /// Analyzes a statement, and completes its facts for policy.
     fn analyze_for_policy(&self, text: &[u8]) -> StatementAnalysis {
         let mut analysis = crate::analyze(text, &self.database.catalog, self.names, self.masks);
-
-        // A rename must not change the override of a sensitive column's classification.
-        if let Some(reason) = self.explain_lost_override(&analysis.facts) {
-            analysis.facts.opaque.insert(OpaqueReason::Rewrite(reason));
-            analysis.is_unmaskable = true;
-        }
 
         writ_decision::wrong_analysis::falsify_in_test_build(&mut analysis.facts);
         if writ_decision::wrong_analysis::forwards_unchanged_in_test_build(text) {
@@ -298,26 +327,6 @@ impl MysqlRequest<'_> {
             };
             facts.opaque = std::mem::take(&mut facts.opaque).into_iter().map(approvable).collect();
         }
-    }
-
-    /// MySQL gives a table no identity apart from its name, so an override cannot follow a rename. Nor can any tag
-    /// follow a column to a name that the table already has.
-    fn explain_lost_override(&self, facts: &StatementFacts) -> Option<String> {
-        facts.ddl.moves.iter().find_map(|moved| {
-            let relation = self.database.catalog.shared.relation_by_oid(moved.oid)?;
-            let names = relation.columns.iter().map(|it| column_ref(relation, &it.name));
-            let mut sensitive = names.filter(|it| self.database.sensitive.tag(it).is_some());
-            sensitive.find_map(|old: ColumnRef| {
-                let new = renamed_column_ref(moved, &old.column);
-                if new.column != old.column && relation.column(&new.column).is_some() {
-                    return Some(format!(
-                        "{old} would take the name of another column: drop or rename {} in an earlier statement",
-                        new.column
-                    ));
-                }
-                explain_override_change(&self.database.known, &old, &new)
-            })
-        })
     }
 
     /// Improves the message of a denial in `decision`, and returns the SQLSTATE to send with it.

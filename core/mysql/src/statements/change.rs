@@ -12,7 +12,7 @@ use crate::analyzer::{
 use crate::catalog::{ForeignKey, MysqlCatalog, MysqlTable};
 use crate::column_uses::{columns_named, qualifier};
 use crate::extent::ConditionReader;
-use crate::syntax::lexer::{Tokens, syntax_error};
+use crate::syntax::lexer::syntax_error;
 use crate::syntax::scan::{
     CHANGE_QUERY, ChangeParts, ChangeVerb, Clause, QueryScan, TableReference,
 };
@@ -327,8 +327,12 @@ impl<'a> StatementAnalyzer<'a> {
 
         let tables = self.tables.iter().filter(|used| used.reference.query == CHANGE_QUERY);
         let reader = ConditionReader { tokens, tables: tables.collect() };
-        let is_single_table = own_references(&self.scan).count() == 1
-            && !has_derived_table(tokens, &self.scan, where_at);
+
+        // The columns of a derived table could pass for the table's key.
+        let is_in_table_list = |at| self.scan.place(at).clause == Clause::TableList;
+        let has_derived_table = tokens.top_level(0..where_at).any(is_in_table_list);
+        let is_single_table = own_references(&self.scan).count() == 1 && !has_derived_table;
+
         let (extent, rows) = reader.extent(condition, is_single_table);
         self.changes_one_row = rows == 1;
         extent
@@ -429,11 +433,6 @@ fn own_references(scan: &QueryScan) -> impl Iterator<Item = &TableReference> {
 
 fn is_read_by_view(indirect: &[IndirectUse<'_>], table: &MysqlTable) -> bool {
     indirect.iter().any(|it| matches!(it, IndirectUse::View(_, read, _) if read.oid == table.oid))
-}
-
-/// Returns true if the change joins something that is not a table. Its columns could pass for the table's key.
-fn has_derived_table(tokens: &Tokens, scan: &QueryScan, end: usize) -> bool {
-    tokens.top_level(0..end).any(|at| scan.place(at).clause == Clause::TableList)
 }
 
 /// Returns the kinds of statement that a change counts as.

@@ -520,7 +520,7 @@ impl<'a> StatementAnalyzer<'a> {
 }
 
 /// Returns the position of the word that names the kind of object.
-fn skip_definition_options(tokens: &Tokens) -> usize {
+pub(crate) fn skip_definition_options(tokens: &Tokens) -> usize {
     let mut at = 1;
     loop {
         at += match tokens.keyword(at) {
@@ -535,12 +535,12 @@ fn skip_definition_options(tokens: &Tokens) -> usize {
 }
 
 /// Returns the position of the column's name in the action of `ALTER TABLE` that starts at `at`.
-pub(super) fn column_after(tokens: &Tokens, at: usize) -> usize {
+pub(crate) fn column_after(tokens: &Tokens, at: usize) -> usize {
     tokens.skip_qualifiers(skip_existence_test(tokens, tokens.skip_phrase(at + 1, &["column"])))
 }
 
 /// If `RENAME [TO | AS | =] table` starts at `at`, returns the position of the table's new name.
-fn find_new_table_name(tokens: &Tokens, at: usize) -> Option<usize> {
+pub(crate) fn find_new_table_name(tokens: &Tokens, at: usize) -> Option<usize> {
     let renames_part = matches!(tokens.keyword(at + 1), "column" | "index" | "key");
     if tokens.keyword(at) != "rename" || renames_part {
         return None;
@@ -550,7 +550,7 @@ fn find_new_table_name(tokens: &Tokens, at: usize) -> Option<usize> {
 }
 
 /// If an action that renames a column starts at `at`, returns the old name and the new one.
-fn read_column_rename(tokens: &Tokens, at: usize) -> Option<(&str, String)> {
+pub(crate) fn read_column_rename(tokens: &Tokens, at: usize) -> Option<(&str, String)> {
     let old_at = column_after(tokens, at);
     let new_at = match (tokens.keyword(at), tokens.keyword(at + 1)) {
         // CHANGE [COLUMN] old new
@@ -562,7 +562,7 @@ fn read_column_rename(tokens: &Tokens, at: usize) -> Option<(&str, String)> {
     Some((tokens.identifier(old_at).unwrap_or_default(), tokens.exact_identifier(new_at)?))
 }
 
-fn skip_existence_test(tokens: &Tokens, at: usize) -> usize {
+pub(crate) fn skip_existence_test(tokens: &Tokens, at: usize) -> usize {
     tokens.skip_phrase(tokens.skip_phrase(at, &["if", "exists"]), &["if", "not", "exists"])
 }
 
@@ -633,7 +633,7 @@ fn is_table_option(tokens: &Tokens, at: usize, body: &Range<usize>) -> bool {
 }
 
 /// Returns true if the word at `at` starts the query that fills a new table.
-fn starts_source_query(tokens: &Tokens, at: usize) -> bool {
+pub(crate) fn starts_source_query(tokens: &Tokens, at: usize) -> bool {
     match tokens.keyword(at) {
         "select" | "table" => true,
         // WITH PARSER and WITH SYSTEM VERSIONING are options, unless that word is a CTE's name.

@@ -1,7 +1,7 @@
 //! Recognizes each kind of statement by its first words. Any other statement is opaque (C9).
 
 mod change;
-mod definition;
+pub(crate) mod definition;
 mod discards;
 mod session;
 mod triggers;
@@ -210,7 +210,12 @@ impl StatementAnalyzer<'_> {
         if !starts_query_or_change(tokens, statement_start) {
             self.add_kind(StatementKind::Select);
             let has_options = statement_start > 1 || executes;
-            if has_options || !is_table_description(tokens) {
+
+            // `EXPLAIN FOR CONNECTION` is not of that form.
+            let table = tokens.object_name(1);
+            let is_description = tokens.keyword(1) != "for"
+                && table.is_some_and(|it| tokens.len() <= it.tokens.end + 1);
+            if has_options || !is_description {
                 return Err(unsupported(tokens, 1));
             }
             self.session.is_description = true;
@@ -282,11 +287,4 @@ fn unsupported(tokens: &Tokens, word_count: usize) -> OpaqueReason {
 fn starts_query_or_change(tokens: &Tokens, at: usize) -> bool {
     let words = ["select", "with", "table", "values", "insert", "replace", "update", "delete"];
     words.contains(&tokens.keyword(at)) || tokens.is_symbol(at, b'(')
-}
-
-/// Returns true if only `table [column]` follows the first word. `EXPLAIN FOR CONNECTION` is
-/// not of that form.
-fn is_table_description(tokens: &Tokens) -> bool {
-    tokens.keyword(1) != "for"
-        && tokens.object_name(1).is_some_and(|table| tokens.len() <= table.tokens.end + 1)
 }

@@ -9,8 +9,7 @@ use writ_model::OpaqueReason;
 
 use super::lexer::{ServerVersion, TokenKind, Tokens, syntax_error};
 use super::phrases::{
-    check_unread_word, ends_character_set, is_whole_select_item, read_delete_targets,
-    starts_cte_list, starts_period,
+    check_unread_word, is_whole_select_item, read_delete_targets, starts_cte_list,
 };
 use super::scan::{
     CHANGE_QUERY, ChangeParts, ChangeVerb, Clause, CteScope, QueryOutput, QueryScan, RowLock,
@@ -20,7 +19,7 @@ use super::tokens::before;
 use super::words::is_never_a_name;
 
 /// The reserved words that can follow a table. Any other word there is its alias.
-const WORDS_AFTER_TABLE: [&str; 28] = [
+pub(crate) const WORDS_AFTER_TABLE: [&str; 28] = [
     "where",
     "group",
     "having",
@@ -278,7 +277,9 @@ impl TableFinder<'_> {
                 self.end_cte_scopes();
                 self.enter(Clause::Other, at + 1);
             }
-            "set" if is_in_change && !ends_character_set(tokens, at) => {
+            "set"
+                if is_in_change && !matches!(tokens.keyword(before(at)), "character" | "char") =>
+            {
                 self.read_assignment_target(at + 1);
             }
             "on" if tokens.has_keywords(at, &["on", "duplicate", "key", "update"]) => {
@@ -294,7 +295,10 @@ impl TableFinder<'_> {
                 self.read_sequence_name(at + 3)?
             }
             "for" if matches!(next_word, "update" | "share") => self.read_row_lock(at + 2)?,
-            "for" if is_in_table_list && starts_period(tokens, at) => self.read_period(),
+            "for" if is_in_table_list && next_word == "system_time" => self.read_period(),
+            "for" if is_in_table_list && tokens.has_keywords(at + 1, &["portion", "of"]) => {
+                self.read_period()
+            }
             "lock" if tokens.has_keywords(at, &["lock", "in", "share", "mode"]) => {
                 self.read_row_lock(at + 4)?
             }

@@ -71,16 +71,6 @@ pub(super) fn starts_cte_list(tokens: &Tokens, at: usize) -> bool {
         || tokens.is_symbol(at + 2, b'(')
 }
 
-/// Returns true if the `SET` at `at` is part of `CHARACTER SET`.
-pub(super) fn ends_character_set(tokens: &Tokens, at: usize) -> bool {
-    matches!(tokens.keyword(before(at)), "character" | "char")
-}
-
-/// Returns true if the `FOR` at `at` starts `FOR SYSTEM_TIME` or `FOR PORTION OF`.
-pub(super) fn starts_period(tokens: &Tokens, at: usize) -> bool {
-    tokens.keyword(at + 1) == "system_time" || tokens.has_keywords(at + 1, &["portion", "of"])
-}
-
 /// Returns true if the parenthesis that opens at `at` is a whole item of its select list.
 pub(super) fn is_whole_select_item(tokens: &Tokens, at: usize) -> bool {
     let previous = before(at);

@@ -112,6 +112,13 @@ impl Tokens {
             .take_while(move |at| *at < range.end)
     }
 
+    /// Returns the position of the first of these keywords at the top level of `range`, or else the end of `range`.
+    pub(crate) fn find_keyword(&self, range: Range<usize>, words: &[&str]) -> usize {
+        self.top_level(range.clone())
+            .find(|at| words.contains(&self.keyword(*at)))
+            .unwrap_or(range.end)
+    }
+
     /// Splits `range` at its top-level commas.
     pub(crate) fn split_at_commas(&self, range: Range<usize>) -> Vec<Range<usize>> {
         let mut start = range.start;

@@ -4,6 +4,7 @@
 //! The edge's gate is a cache in front of [`DecisionRequest::decide`]. Code that explains decisions calls it too.
 
 mod deployment;
+mod flows;
 mod labels;
 mod mask_computations;
 mod refusals;

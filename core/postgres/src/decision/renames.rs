@@ -2,7 +2,7 @@
 //! still apply under the new name (E3).
 
 use writ_decision::OLD_NAME_RETENTION;
-use writ_decision::renames::{explain_override_change, renamed_column_ref};
+use writ_decision::renames::renamed_column_ref;
 use writ_model::facts::RenamedRelation;
 use writ_model::mask::ColumnMask;
 use writ_model::{
@@ -44,10 +44,6 @@ impl DecisionRequest<'_> {
             }
 
             let new_column = renamed_column_ref(rename, &old_column.column);
-            // An override sets the classification of one name, and could differ for the new name.
-            if let Some(why) = explain_override_change(self.shared.known, old_column, &new_column) {
-                return Some(why);
-            }
             if let Some(why) = self.explain_unsafe_name_reuse(relation, sensitivity, &new_column) {
                 return Some(why);
             }

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use writ_decision::flows::{FlowContext, SessionFlowState, StatementFlows, hold_exposures};
 use writ_decision::mask_refusals::unmaskable_denial;
 use writ_decision::opaque::OPAQUE_DENIAL_RULE;
 use writ_decision::rare_sql::{self, RARE_SQL_RULE, REWRITE_CHECK_RULE};
 use writ_decision::{ClassifiedCatalog, SensitiveColumns, observe, wrong_analysis};
+use writ_model::approval::deployment::DeploymentTerms;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
     Catalog, ColumnMasks, ColumnRef, Decision, Denial, OpaqueReason, StatementFacts, Verdict,
@@ -37,6 +39,8 @@ pub struct DecisionRequest<'a> {
     pub masks: &'a ColumnMasks,
     /// The committed state of the database, which all sessions share.
     pub shared: ClassifiedCatalog<'a>,
+    /// What the session's earlier statements mean for flows of sensitive data.
+    pub session: &'a SessionFlowState,
 }
 
 /// The outcome of deciding one query.
@@ -62,6 +66,8 @@ pub struct DecisionOutcome {
     pub guess_count: u32,
     /// True if the rows that the statement changes still count as guesses after they are committed.
     pub leaks_after_commit: bool,
+    /// What must happen because of the sensitive data that the statement stores, if anything must (E12).
+    pub flows: Option<Arc<StatementFlows>>,
 }
 
 /// The effect of a statement's rewrite on its result.
@@ -168,9 +174,56 @@ impl DecisionRequest<'_> {
         analysis: &Analysis,
         answer: impl FnOnce(&StatementFacts) -> Decision,
     ) -> DecisionOutcome {
-        let Some(terms) = self.policy.context.deployment() else {
-            return self.decide_by_policy(text, analysis, answer);
+        let mut outcome = match self.policy.context.deployment() {
+            Some(terms) => self.decide_in_deployment(terms, text, analysis, answer),
+            None => self.decide_by_policy(text, analysis, answer),
         };
+        self.follow_tags(&analysis.text, &mut outcome, &[]);
+        outcome
+    }
+
+    /// Adds the flows of sensitive data in `text` to the outcome, and holds it if it exposes any (E12). `executed` has the
+    /// flows of the prepared statements that it runs.
+    pub fn follow_tags(
+        &self,
+        text: &str,
+        outcome: &mut DecisionOutcome,
+        executed: &[&StatementFlows],
+    ) {
+        if matches!(outcome.decision.verdict, Verdict::Deny(_)) {
+            return;
+        }
+
+        // A deployment's statements are not rewritten.
+        let no_masks = ColumnMasks::default();
+        let is_deployment = self.policy.context.deployment().is_some();
+        let context = FlowContext {
+            facts: &outcome.facts,
+            catalog: self.catalog,
+            committed: self.shared.catalog,
+            sensitive: self.sensitive,
+            known: self.shared.known,
+            masks: if is_deployment { &no_masks } else { self.masks },
+            session: self.session,
+        };
+
+        let mut flows = super::flows::trace_flows(text, self.names, context);
+        for prepared in executed {
+            flows.get_or_insert_default().add(prepared);
+        }
+        if let Some(flows) = flows {
+            hold_exposures(&self.policy, &flows, &mut outcome.decision);
+            outcome.flows = Some(Arc::new(flows));
+        }
+    }
+
+    fn decide_in_deployment(
+        &self,
+        terms: &DeploymentTerms,
+        text: &str,
+        analysis: &Analysis,
+        answer: impl FnOnce(&StatementFacts) -> Decision,
+    ) -> DecisionOutcome {
         // Names are not qualified, because the analysis cannot follow everything that a migration does.
         let facts = analysis.facts().clone();
         let (decision, sqlstate) = self.apply_session_rules(
@@ -367,6 +420,7 @@ impl DecisionRequest<'_> {
             masking,
             qualified,
             mask_write_backs,
+            flows: None,
         }
     }
 
@@ -515,6 +569,7 @@ impl DecisionOutcome {
             may_leak_via_constraint: false,
             guess_count: 1,
             leaks_after_commit: false,
+            flows: None,
         }
     }
 }

@@ -693,8 +693,6 @@ impl<'a> LineagePass<'a> {
 }
 
 mod accumulator;
-pub(crate) mod assignments;
-mod blocks;
 mod constructors;
 mod documents;
 mod expression;

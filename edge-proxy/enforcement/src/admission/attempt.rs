@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use writ_audit::{ProtocolKind, StatementEffect};
+use writ_model::flow::UNPUBLISHED_RULE;
 use writ_model::{ApprovalId, Denial, Verdict, sqlstate};
 use writ_policy::session::BUDGET_EXHAUSTED_RULE;
 use writ_policy::session::READ_UNTRUSTED_TEXT_RULE;
@@ -10,6 +11,7 @@ use writ_policy::session::READ_UNTRUSTED_TEXT_RULE;
 use super::{PendingAdmission, messages};
 use crate::admission::AdmissionOutcome;
 use crate::admission::engine::{AdmissionEvent, AdmissionKind, Engine, EngineContext};
+use crate::admission::flows::TagProgress;
 use crate::admission::permit::{Permit, UsedGrant};
 use crate::admission::start::ReadyRequest;
 use crate::decision::{EngineDecision, StatementDecision};
@@ -104,7 +106,9 @@ pub fn abandon_pending_admission<E: Engine>(
     engine: &mut E,
     reason: &'static str,
 ) -> Option<DiagnosticMessage> {
-    let pending = engine.context().enforcer.admission.pending.take()?;
+    let admission = &mut engine.context().enforcer.admission;
+    admission.forget_tag_wait();
+    let pending = admission.pending.take()?;
     let is_cancelled = true;
     let held = match pending {
         PendingAdmission::Held(held) => held,
@@ -201,7 +205,9 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
     #[inline]
     fn end_request(&mut self) {
-        self.engine.context().enforcer.throttle.end_request();
+        let enforcer = self.engine.context().enforcer;
+        enforcer.admission.forget_tag_wait();
+        enforcer.throttle.end_request();
     }
 
     /// Refuses a statement that may not run on stale inputs, unless the engine's decision already does (E5).
@@ -246,9 +252,20 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     }
 
     #[inline(always)]
-    fn apply_verdict_and_budgets(&mut self) -> Outcome<E> {
-        let number = self.next_statement_number();
+    pub(super) fn apply_verdict_and_budgets(&mut self) -> Outcome<E> {
         let decision = self.decision;
+        let tags = match decision.policy.verdict {
+            Verdict::Allow => self.publish_own_flows(),
+            Verdict::Hold(_) | Verdict::Deny(_) => TagProgress::Ready,
+        };
+        if matches!(tags, TagProgress::Waiting) {
+            return AdmissionOutcome::Wait;
+        }
+
+        let number = self.next_statement_number();
+        if let TagProgress::Failed(error) = tags {
+            return self.deny_by_rule(UNPUBLISHED_RULE, number, error);
+        }
         if self.engine.context().enforcer.admission.runs_script()
             && let Some(error) = self.check_script_statement()
         {
@@ -261,7 +278,9 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         });
         match (&decision.policy.verdict, exhausted) {
             (Verdict::Deny(denial), _) => self.deny_or_propose_template(number, denial),
-            (Verdict::Allow | Verdict::Hold(_), Some(error)) => self.deny_by_budget(number, error),
+            (Verdict::Allow | Verdict::Hold(_), Some(error)) => {
+                self.deny_by_rule(BUDGET_EXHAUSTED_RULE, number, error)
+            }
             (Verdict::Allow, None) => {
                 self.record_intent_and_admit(number, decision, None, AdmissionKind::Allowed)
             }
@@ -308,7 +327,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         // or script.
         let has_own_approval = approval.is_some();
         let session_approval =
-            enforcer.admission.deployment.as_deref().or(enforcer.admission.script.as_deref());
+            enforcer.admission.covering.as_deref().map(super::CoveringApproval::id);
         let approval = approval.or(session_approval);
         let intent = IntentParts {
             number,
@@ -426,10 +445,11 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         AdmissionOutcome::Refuse(run)
     }
 
+    /// Refuses a statement that policy allows, and records `rule` as the cause.
     #[cold]
-    fn deny_by_budget(&mut self, number: u64, error: DiagnosticMessage) -> Outcome<E> {
+    fn deny_by_rule(&mut self, rule: &str, number: u64, error: DiagnosticMessage) -> Outcome<E> {
         let denial = Denial { reason: error.message.clone(), next_step: error.hint.clone() };
-        let denied = self.decision.overridden_by(BUDGET_EXHAUSTED_RULE, Verdict::Deny(denial));
+        let denied = self.decision.overridden_by(rule, Verdict::Deny(denial));
         AdmissionOutcome::Refuse(self.record_refusal(
             number,
             denied.as_ref().unwrap_or(self.decision),

@@ -8,7 +8,7 @@ use writ_model::facts::SessionEffect;
 use writ_model::{Delegation, PrincipalKind, StatementKind, Timestamp, Verdict};
 use writ_policy::session::BUDGET_EXHAUSTED_RULE;
 
-use crate::admission::Admission;
+use crate::admission::{Admission, CoveringApproval};
 use crate::decision::{EngineDecision, StatementDecision};
 use crate::disclosure::{DisclosureCollector, DisclosurePlan};
 use crate::metering::meter::MeterPlan;
@@ -37,7 +37,7 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
     /// Creates the state of a new session. `deployment` is [`crate::Authorization::deployment`].
     #[must_use]
     pub fn new(profile: SessionProfile, deployment: Option<&Delegation>) -> Self {
-        let deployment = deployment.and_then(|it| it.id.as_str().parse().ok()).map(Box::new);
+        let deployment = deployment.and_then(|it| it.id.as_str().parse().ok());
 
         let application = profile.application_name.as_str();
         let is_dump_tool =
@@ -49,8 +49,8 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
             admission: Admission {
                 pending: None,
                 approved: Box::default(),
-                deployment,
-                script: None,
+                covering: deployment.map(|id| Box::new(CoveringApproval::Deployment(id))),
+                publications: None,
             },
             recorder: StatementRecorder::new(profile),
             usage,

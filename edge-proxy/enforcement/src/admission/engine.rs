@@ -7,6 +7,7 @@ use writ_model::approval::impact::{DryRunResult, Impact};
 use writ_model::{ApprovalId, BasisDigest, BindingDigest, DurationMs, JointDigest, Timestamp};
 
 use crate::admission::enforcer::Enforcer;
+use crate::admission::flows::FlowPublication;
 use crate::admission::hold::HeldStatement;
 use crate::approval::{ApprovalPurpose, ApprovalSubmission, ApproverView, RequestContent};
 use crate::decision::{DecisionVersion, EngineDecision};
@@ -137,6 +138,8 @@ pub enum AdmissionEvent {
         /// The reason to record.
         reason: &'static str,
     },
+    /// Publish flows of sensitive data, and answer with [`crate::Admission::on_approval`].
+    PublishFlows(Arc<FlowPublication>),
     /// Stop the dry run, if there is one.
     AbandonDryRun,
 }

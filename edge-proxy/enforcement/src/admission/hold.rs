@@ -77,6 +77,8 @@ pub struct HeldStatement<D> {
     pub(super) voided_requests: u32,
     /// The basis on which approval was requested.
     pub(super) basis: BasisDigest,
+    /// The same, after the statement's own new tags.
+    pub(super) expected_basis: BasisDigest,
     /// The version at which the basis was last verified.
     pub(super) version: DecisionVersion,
     /// The state of [`crate::Engine::recheck`].
@@ -106,6 +108,7 @@ impl<D: EngineDecision> HeldStatement<D> {
             stage: HoldStage::Requested,
             voided_requests: 0,
             basis: request.binding.basis,
+            expected_basis: request.binding.basis,
             version,
             recheck: RecheckState::Open,
             unsent_request: None,
@@ -209,6 +212,9 @@ impl<D: EngineDecision> HeldStatement<D> {
                 approval_ended_error(decision, id.as_ref(), reason)
             }
             (_, Some(id), HoldKind::Proposal) => messages::proposal_sent_error(decision, id),
+            (_, Some(id), _) if !self.decision.exposures().is_empty() => {
+                messages::undecided_exposure_error(&self.decision, id)
+            }
             (_, Some(id), _) => messages::rerun_after_approval_error(decision, id),
             (_, None, _) => approval_ended_error(decision, None, BASIS_CHANGED_MESSAGE),
         }

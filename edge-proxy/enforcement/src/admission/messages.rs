@@ -1,5 +1,6 @@
 //! The errors and notices about held statements.
 
+use writ_model::flow::{ColumnFlow, describe_flows};
 use writ_model::{ApprovalId, ApprovalStep, HoldTerms, Verdict, sqlstate};
 
 use crate::decision::StatementDecision;
@@ -62,6 +63,44 @@ pub(super) fn rerun_after_approval_error(
         ),
     );
     message.with_decision(decision, Some(id))
+}
+
+/// Returns the error for a statement that does not wait for the decision on its exposures.
+pub(super) fn undecided_exposure_error(
+    decision: &StatementDecision,
+    id: &ApprovalId,
+) -> DiagnosticMessage {
+    let copies = describe_flows(decision.exposures());
+    let message = DiagnosticMessage::error(
+        sqlstate::REFUSED,
+        format!(
+            "the statement would copy {copies}, which lacks that tag; request {id} waits for a decision"
+        ),
+        format!(
+            "a DBA tags the target with `writ approvals approve {id}`, or allows the copy with --harmless; then run it again"
+        ),
+    );
+    message.with_decision(decision, Some(id))
+}
+
+/// Returns the error for a statement whose targets some edge might not mask.
+pub(super) fn tags_unconfirmed_error(flows: &[ColumnFlow], reason: &str) -> DiagnosticMessage {
+    DiagnosticMessage::error(
+        sqlstate::UNAVAILABLE,
+        format!(
+            "the statement would copy {}, and every edge needs the new tags first: {reason}",
+            describe_flows(flows)
+        ),
+        "nothing was sent to the database; run the statement again once that is fixed",
+    )
+}
+
+pub(super) fn cancelled_before_tags_error() -> DiagnosticMessage {
+    DiagnosticMessage::error(
+        sqlstate::CANCELLED,
+        "canceling statement due to user request",
+        "the statement did not run: it was waiting for the edges to mask the columns that it fills",
+    )
 }
 
 /// Returns the response to a proposed template.

@@ -7,6 +7,7 @@
 pub(crate) mod attempt;
 pub(crate) mod enforcer;
 pub(crate) mod engine;
+pub(crate) mod flows;
 pub(crate) mod hold;
 mod messages;
 pub(crate) mod permit;
@@ -66,28 +67,53 @@ pub struct Admission<D> {
     pending: Option<PendingAdmission<D>>,
     /// The row limits of the approved statements.
     pub approved: Box<ApprovedLimits>,
-    /// The approval that covers all statements of a deployment's session.
-    deployment: Option<Box<ApprovalId>>,
-    /// The approval of the script that the session runs.
-    script: Option<Box<ApprovalId>>,
+    covering: Option<Box<CoveringApproval>>,
+    /// `None` until a statement needs new tags. Few sessions have such a statement.
+    publications: Option<Box<flows::Publications>>,
+}
+
+/// An approval that covers several statements of a session.
+#[derive(Debug)]
+enum CoveringApproval {
+    Deployment(ApprovalId),
+    Script(ApprovalId),
+}
+
+impl CoveringApproval {
+    fn id(&self) -> &ApprovalId {
+        match self {
+            Self::Deployment(id) | Self::Script(id) => id,
+        }
+    }
 }
 
 impl<D: EngineDecision> Admission<D> {
     /// Makes the session's held statements claim their grants under the script `id`.
     pub fn start_script(&mut self, id: ApprovalId) {
-        self.script = Some(Box::new(id));
+        self.covering = Some(Box::new(CoveringApproval::Script(id)));
     }
 
     /// Returns true if the session runs an approved script.
     #[must_use]
     pub fn runs_script(&self) -> bool {
-        self.script.is_some()
+        self.script().is_some()
     }
 
-    /// Returns true if a statement waits for an approval or for its record.
+    fn script(&self) -> Option<&ApprovalId> {
+        match self.covering.as_deref()? {
+            CoveringApproval::Script(id) => Some(id),
+            CoveringApproval::Deployment(_) => None,
+        }
+    }
+
+    fn is_deployment(&self) -> bool {
+        matches!(self.covering.as_deref(), Some(CoveringApproval::Deployment(_)))
+    }
+
+    /// Returns true if a statement waits for an approval, for new tags or for its record.
     #[must_use]
     pub fn is_pending(&self) -> bool {
-        self.pending.is_some()
+        self.pending.is_some() || self.tag_wait().is_some()
     }
 
     /// Returns the statement that is held for approval.
@@ -122,12 +148,19 @@ impl<D: EngineDecision> Admission<D> {
         number: u64,
         update: ApprovalUpdate,
     ) -> Option<DiagnosticMessage> {
+        if let ApprovalUpdate::FlowsPublished(result) = update {
+            self.end_tag_wait(number, result);
+            return None;
+        }
+
         // C4: an update on an abandoned request does not apply to its replacement.
         self.held_mut().filter(|held| held.number == number)?.apply_update(update)
     }
 
-    /// Ends the wait for a durable record because the client cancelled it. The next attempt refuses the statement.
+    /// Ends the wait for a durable record, or for new tags, because the client cancelled it. The next attempt refuses the
+    /// statement.
     pub fn cancel_wait_for_record(&mut self) {
+        self.cancel_tag_wait();
         if let Some(PendingAdmission::Recorded { run, .. }) = &mut self.pending {
             run.refusal = Some(Box::new(messages::cancelled_before_sync_error()));
             run.is_refused_for_audit = true;

@@ -15,6 +15,7 @@ use super::{PendingAdmission, messages};
 use crate::admission::AdmissionOutcome;
 use crate::admission::attempt::{AdmissionAttempt, Outcome};
 use crate::admission::engine::{AdmissionEvent, AdmissionKind, Engine, HoldCheck, HoldPlan};
+use crate::admission::flows::TagProgress;
 use crate::admission::hold::{HeldStatement, HoldKind, HoldStage, RecheckState};
 use crate::approval::{ApprovalPurpose, ApprovalSubmission, RequestContent};
 use crate::decision::EngineDecision;
@@ -32,6 +33,11 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     /// the engine can also delay or refuse the statement, and a deployment's approval can cover it.
     #[cold]
     pub(super) fn hold_for_approval(&mut self, number: u64, terms: &HoldTerms) -> Outcome<E> {
+        // The decision on an exposure does not depend on how the statement would run afterwards.
+        if !self.decision.exposures().is_empty() {
+            return self.request_approval_if_valid(number, terms);
+        }
+
         match self.engine.can_hold(self.decision) {
             HoldCheck::Wait => AdmissionOutcome::Wait,
             HoldCheck::Refuse(error) => self.record_and_refuse(number, None, error),
@@ -46,9 +52,17 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     /// Returns `None` if the statement still needs an approval.
     fn admit_under_deployment(&mut self, number: u64) -> Option<Outcome<E>> {
         let decision = self.decision;
-        if self.engine.context().enforcer.admission.deployment.is_some()
+        if self.engine.context().enforcer.admission.is_deployment()
             && let Some(allowed) = decision.overridden_by(APPROVED_RULE, Verdict::Allow)
         {
+            match self.publish_own_flows() {
+                TagProgress::Ready => {}
+                TagProgress::Waiting => return Some(AdmissionOutcome::Wait),
+                TagProgress::Failed(error) => {
+                    return Some(self.record_and_refuse(number, None, error));
+                }
+            }
+
             let own_approval = None;
             let kind = AdmissionKind::Covered;
             return Some(self.record_intent_and_admit(number, &allowed, own_approval, kind));
@@ -93,7 +107,9 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
     fn plan_hold(&mut self, may_reuse: bool) -> HoldPlan {
         let mut plan = self.engine.plan_hold(self.decision, may_reuse);
-        if let Some(id) = &self.engine.context().enforcer.admission.script {
+        if !self.decision.exposures().is_empty() {
+            self.adapt_plan_to_exposure(&mut plan);
+        } else if let Some(id) = self.engine.context().enforcer.admission.script() {
             plan.purpose = ApprovalPurpose::InScript(ApprovalId::clone(id));
         }
         plan
@@ -254,6 +270,11 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
         let impact = self.engine.impact(self.decision);
         request.impact = impact.map(|impact| Impact { dry_run, limit, ..impact });
+
+        let exposures = self.decision.exposures();
+        if !exposures.is_empty() {
+            request.impact.get_or_insert_default().exposures = exposures.to_vec();
+        }
         self.engine.emit(AdmissionEvent::RequestApproval(request));
     }
 
@@ -281,6 +302,10 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     #[cold]
     pub(super) fn advance_hold(&mut self, mut held: Box<Held<E>>) -> Outcome<E> {
         let decision = self.decision;
+        if let Some(outcome) = self.leave_exposure_hold(&held) {
+            return outcome;
+        }
+
         // An approval is tied to the policy and definitions under which it was requested (its
         // basis). If those have changed, the request is cancelled, and may be replaced with a new
         // one.
@@ -314,10 +339,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             HoldStage::Waiting | HoldStage::Using => self.keep_waiting(held),
             // The approvers have agreed. Consume their grant, unless the statement would now change
             // more rows than they saw.
-            HoldStage::Granted => match self.use_grant_unless_impact_grew(&mut held) {
-                Some(outcome) => outcome,
-                None => self.keep_waiting(held),
-            },
+            HoldStage::Granted => self.use_grant_after_tags(held),
             // The grant is consumed. Forward the statement if it still means what was approved.
             HoldStage::Used => self.admit_after_recheck(held),
             // The session does not wait for this request, or the request ended without a grant.
@@ -340,6 +362,29 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let repeats = 0;
         let earlier_dry_run = None;
         self.replace_approval_request(may_use_template, repeats, earlier_dry_run)
+    }
+
+    /// Publishes the flows of an approved statement, and then uses its grant. They wait for the approval, because a swap of
+    /// tables masks existing names.
+    fn use_grant_after_tags(&mut self, mut held: Box<Held<E>>) -> Outcome<E> {
+        // The decision on an exposure gives no grant.
+        if !held.decision.exposures().is_empty() {
+            return self.keep_waiting(held);
+        }
+
+        match self.publish_own_flows() {
+            TagProgress::Ready => self.engine.context().enforcer.admission.forget_tag_wait(),
+            TagProgress::Waiting => return self.keep_waiting(held),
+            TagProgress::Failed(error) => {
+                self.cancel_request(&held, "its tags could not be published");
+                return self.record_and_refuse(held.number, held.id(), error);
+            }
+        }
+
+        match self.use_grant_unless_impact_grew(&mut held) {
+            Some(outcome) => outcome,
+            None => self.keep_waiting(held),
+        }
     }
 
     /// Admits a statement whose grant is consumed, once the engine has confirmed that it still
@@ -368,9 +413,12 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     /// Cancels the request if its basis has changed (C4, E5). Returns the outcome of a new request, if there is one.
     fn cancel_if_basis_changed(&mut self, held: &mut Held<E>) -> Option<Outcome<E>> {
         let version = self.engine.context().version;
+        if self.is_basis_changed_by_own_tags(held) {
+            held.expected_basis = self.engine.basis(self.decision);
+        }
         if matches!(held.stage, HoldStage::Ended(_))
             || held.version == version
-            || held.basis == self.engine.basis(self.decision)
+            || held.expected_basis == self.engine.basis(self.decision)
         {
             held.version = version;
             return None;

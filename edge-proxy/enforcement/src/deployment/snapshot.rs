@@ -1,15 +1,16 @@
 //! Compares a database before and after a deployment.
 //!
 //! Copies of sensitive columns are found by their values, because a migration can make them in a DO block or in its
-//! own program. The edge reads only hashes of the values. Computed copies are found in the SQL.
+//! own program. The edge reads only hashes of the values. Copies that Writ can see in the SQL are tagged before they are made (E12).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use writ_decision::flows::ColumnBaseline;
+use writ_decision::sensitivity::KnownColumns;
 use writ_model::approval::deployment::DeploymentReport;
 use writ_model::approval::impact::display_name;
-use writ_model::lineage::{AssignedColumn, ColumnAssignment};
 use writ_model::mask::UNCLASSIFIED;
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind, Tag};
 
@@ -46,11 +47,14 @@ struct ObjectDefinition {
 pub struct DatabaseSnapshot {
     #[serde(skip)]
     catalog: Arc<Catalog>,
-    /// The table's OID, the number and the name of each column.
-    columns: BTreeSet<(u32, i16, String)>,
+    /// The columns that exist.
+    pub columns: Arc<ColumnBaseline>,
     objects: BTreeMap<String, ObjectDefinition>,
     #[serde(serialize_with = "to_pairs", deserialize_with = "from_pairs")]
     tags: BTreeMap<ColumnRef, Tag>,
+    /// The columns from which others have inherited their tags.
+    #[serde(skip)]
+    sources: BTreeMap<ColumnRef, ColumnRef>,
     /// The columns that are masked until the edge has seen enough of their values.
     unclassified: BTreeSet<ColumnRef>,
     /// Never stored, because a short value can be guessed from its hash.
@@ -85,10 +89,6 @@ fn from_pairs<'d, D: serde::Deserializer<'d>>(
 fn is_user_table(relation: &&Relation) -> bool {
     matches!(relation.kind, RelationKind::Table | RelationKind::PartitionedTable)
         && !relation.is_system()
-}
-
-fn column_key(table: &Relation, column: &Column) -> (u32, i16, String) {
-    (table.oid, column.number, column.name.clone())
 }
 
 fn column_ref(table: &Relation, column: &Column) -> ColumnRef {
@@ -154,15 +154,9 @@ impl DatabaseSnapshot {
     pub fn from_objects(
         catalog: &Arc<Catalog>,
         sensitive: &[writ_policy::ColumnSensitivity],
+        known: &KnownColumns,
         objects: impl IntoIterator<Item = [String; 6]>,
     ) -> Self {
-        let mut columns = BTreeSet::new();
-        for table in catalog.relations().iter().filter(is_user_table) {
-            for column in &table.columns {
-                columns.insert(column_key(table, column));
-            }
-        }
-
         let mut definitions = BTreeMap::new();
         for row in objects {
             let [identity, name, owner, code_flag, display_text, digest] =
@@ -183,9 +177,14 @@ impl DatabaseSnapshot {
             }
         }
 
+        let with_source =
+            |(column, tag)| Some((ColumnRef::clone(column), known.source_of_tag(column, tag)?));
+        let sources = tags.iter().filter_map(with_source).collect();
+
         Self {
+            sources,
             catalog: Arc::clone(catalog),
-            columns,
+            columns: Arc::new(ColumnBaseline::new(catalog)),
             objects: definitions,
             unclassified,
             tags,
@@ -211,8 +210,7 @@ impl DatabaseSnapshot {
             let mut sampled = Vec::new();
             for column in &table.columns {
                 let name = column_ref(table, column);
-                let is_new = before
-                    .is_some_and(|before| !before.columns.contains(&column_key(table, column)));
+                let is_new = before.is_some_and(|before| !before.columns.contains(table, column));
                 let is_written = uses.written.contains(&(table.oid, column.name.clone()));
                 let is_sensitive = self.tags.contains_key(&name);
 
@@ -294,78 +292,33 @@ impl DatabaseSnapshot {
         searches
     }
 
-    /// Returns the sensitive column that has most of these values.
-    fn find_sensitive_source_column(&self, values: &BTreeSet<i64>) -> Option<(&ColumnRef, &Tag)> {
+    /// Returns the column among `candidates` that has most of these values in this snapshot.
+    fn find_source_among<'t>(
+        &self,
+        candidates: &'t BTreeMap<ColumnRef, Tag>,
+        values: &BTreeSet<i64>,
+    ) -> Option<(&'t ColumnRef, &'t Tag)> {
         let has_most = |own: &BTreeSet<i64>| {
             own.intersection(values).count() >= COMMON_VALUES_MIN.max(values.len() / 2 + 1)
         };
-        self.tags.iter().find(|(column, _)| self.samples.get(column).is_some_and(has_most))
+        candidates.iter().find(|(column, _)| self.samples.get(column).is_some_and(has_most))
     }
 
-    /// Returns the columns that are new since `before` and that a deployment's SQL has computed
-    /// from a sensitive (tagged) column. Each comes with its origin: that sensitive column and its
-    /// tag.
-    ///
-    /// The recorded assignments are replayed in order, so a value is followed through any number of
-    /// intermediate columns.
-    fn columns_derived_from_sensitive<'s>(
-        &'s self,
-        before: &'s Self,
-        used: &UsedColumns,
-    ) -> BTreeMap<ColumnRef, Origin<'s>> {
-        // `origins` maps table and column to an origin, and starts with each sensitive column as
-        // its own. Tables are tracked by name, because values may pass through one that no longer
-        // exists.
-        let mut origins = BTreeMap::<&str, ColumnOrigins<'s>>::new();
-        for (column, tag) in before.tags.iter().chain(&self.tags) {
-            let table_origins = origins.entry(&column.relation).or_default();
-            table_origins.insert(AssignedColumn::Named(column.column.clone()), (column, tag));
-        }
-
-        // A filled column inherits its source's origin, so that later assignments can pass it on.
-        let uses = used.lock();
-        let mut derived = BTreeMap::new();
-        for assignment in &uses.assignments {
-            for (filled, origin) in columns_filled_from_known_origin(assignment, &origins) {
-                let table_origins = origins.entry(&assignment.table).or_default();
-                // `filled` may be only a position. If it is a new column in the catalog, report it,
-                // and record its origin under its name as well.
-                for (table, column) in self.find_new_columns(before, &assignment.table, &filled) {
-                    table_origins.insert(AssignedColumn::Named(column.name.clone()), origin);
-                    derived.insert(column_ref(table, column), origin);
-                }
-                table_origins.insert(filled, origin);
-            }
-        }
-        derived
+    /// Returns the sensitive column that has most of these values.
+    fn find_sensitive_source_column(&self, values: &BTreeSet<i64>) -> Option<(&ColumnRef, &Tag)> {
+        self.find_source_among(&self.tags, values)
     }
 
-    /// Returns the columns that `filled` refers to in the tables named `table_name`, if they are
-    /// new since `before` and could hold a copy of a value.
-    fn find_new_columns<'a>(
-        &'a self,
-        before: &Self,
-        table_name: &'a str,
-        filled: &'a AssignedColumn,
-    ) -> Vec<(&'a Relation, &'a Column)> {
-        let mut columns = Vec::new();
-        for table in self.catalog.relations_named(table_name).filter(is_user_table) {
-            let column = match filled {
-                AssignedColumn::Named(name) => table.column(name),
-                AssignedColumn::Position(position) => table.columns.get(*position),
-                AssignedColumn::All | AssignedColumn::AllByName => None,
-            };
-            let Some(column) = column else { continue };
-
-            // A flag such as `has_email` is not a copy. Existing columns are not reported, because
-            // applications rely on them.
-            let is_boolean = column.type_category == 'B';
-            let is_new = !before.columns.contains(&column_key(table, column));
-            if is_new && !is_boolean {
-                columns.push((table, column));
-            }
+    /// Returns the column that a newly tagged one was filled from, according to a flow or else to its values.
+    fn source_of<'s>(&'s self, column: &ColumnRef, before: &'s Self) -> Option<&'s ColumnRef> {
+        if let Some(source) = self.sources.get(column) {
+            return Some(source);
         }
-        columns
+
+        let values = self.samples.get(column)?;
+        let old_source = before.find_sensitive_source_column(values);
+        let (source, _) = old_source.or_else(|| self.find_source_among(&before.tags, values))?;
+        (source != column).then_some(source)
     }
 
     /// Returns the changes since `before`.
@@ -373,12 +326,11 @@ impl DatabaseSnapshot {
     pub fn report_changes(
         &self,
         before: &Self,
-        used: &UsedColumns,
         role_problems: Option<BTreeSet<String>>,
     ) -> DeploymentReport {
         let mut report = DeploymentReport { role_problems, ..DeploymentReport::default() };
         self.report_object_changes(before, &mut report);
-        self.report_sensitive_columns(before, used, &mut report);
+        self.report_sensitive_columns(before, &mut report);
 
         // Merging applies the size limits of a report.
         let mut bounded = DeploymentReport::default();
@@ -412,37 +364,29 @@ impl DatabaseSnapshot {
 
     /// Adds to a deployment's `report` the columns that have become sensitive since the snapshot
     /// `before`. A column is sensitive if it has a tag, such as one for e-mail addresses.
-    fn report_sensitive_columns(
-        &self,
-        before: &Self,
-        used: &UsedColumns,
-        report: &mut DeploymentReport,
-    ) {
+    fn report_sensitive_columns(&self, before: &Self, report: &mut DeploymentReport) {
         let name_of = |column: &ColumnRef| display_name(&column.to_string());
 
         // Report the columns whose tag is new or has changed.
         for (column, tag) in &self.tags {
             if before.tags.get(column) != Some(tag) {
-                report.classified.insert(format!("{}: {tag}", name_of(column)));
+                let source = self.source_of(column, before);
+                let origin = source.map(|it| format!(", a copy of {}", name_of(it)));
+                let origin = origin.unwrap_or_default();
+                report.classified.insert(format!("{}: {tag}{origin}", name_of(column)));
             }
         }
 
-        // An untagged column is sensitive too if it derives from a tagged one. A copy is recognized
-        // by its sampled values, and a computed column by the SQL that filled it.
-        let computed = self.columns_derived_from_sensitive(before, used);
-        for column in self.samples.keys().chain(computed.keys()) {
-            if self.tags.contains_key(column) {
-                continue;
-            }
-            let copied_from = self.samples.get(column).and_then(|sample| {
-                let old_source = before.find_sensitive_source_column(sample);
+        // An untagged column is sensitive too if it has the sampled values of a tagged one.
+        for (column, sample) in self.samples.iter().filter(|(it, _)| !self.tags.contains_key(it)) {
+            let old_source = before.find_sensitive_source_column(sample);
+            let Some((source, tag)) =
                 old_source.or_else(|| self.find_sensitive_source_column(sample))
-            });
-            let computed_from = computed.get(column).copied();
-            let Some((source, tag)) = copied_from.or(computed_from) else { continue };
+            else {
+                continue;
+            };
 
-            let derivation = if copied_from.is_some() { "a copy of" } else { "computed from" };
-            let line = format!("{}: {tag}, {derivation} {}", name_of(column), name_of(source));
+            let line = format!("{}: {tag}, a copy of {}", name_of(column), name_of(source));
             report.classified.insert(line);
             report.copies.insert((column.clone(), tag.clone()));
         }
@@ -463,33 +407,4 @@ impl DatabaseSnapshot {
 fn unqualified_column_name(object: &ObjectDefinition) -> Option<&str> {
     let qualified = object.name.strip_prefix("column ")?;
     qualified.rsplit('.').next()
-}
-
-/// The sensitive column that another column's values come from, and its tag.
-type Origin<'s> = (&'s ColumnRef, &'s Tag);
-
-/// The known origins of one table's columns.
-type ColumnOrigins<'s> = BTreeMap<AssignedColumn, Origin<'s>>;
-
-/// Returns the columns that `assignment` fills from a column with a known origin, each with that
-/// origin. The keys of `origins` are table names.
-fn columns_filled_from_known_origin<'s>(
-    assignment: &ColumnAssignment,
-    origins: &BTreeMap<&str, ColumnOrigins<'s>>,
-) -> Vec<(AssignedColumn, Origin<'s>)> {
-    use AssignedColumn::{All, AllByName, Named};
-    let ColumnAssignment { column, source_tables, source_columns, .. } = assignment;
-
-    let mut filled_columns = Vec::new();
-    let source_origins = source_tables.iter().filter_map(|name| origins.get(name.as_str()));
-    for (source, origin) in source_origins.flatten() {
-        let filled = match (column, source) {
-            // A copy of whole rows fills the column that corresponds to the source.
-            (All, _) | (AllByName, Named(_)) => source,
-            (_, Named(name)) if source_columns.contains(name) => column,
-            _ => continue,
-        };
-        filled_columns.push((filled.clone(), *origin));
-    }
-    filled_columns
 }

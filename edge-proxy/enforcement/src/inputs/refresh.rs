@@ -176,6 +176,8 @@ impl<S: EngineState> SessionInputs<S> {
         let may_change_with_time = period != self.period && next.policies.depends_on_time();
         self.has_access_changed |= may_change_with_time
             || next.config.policies != current.config.policies
+            || next.config.flows_of(&next.database.name)
+                != current.config.flows_of(&current.database.name)
             || !manual_classifications(next).eq(manual_classifications(current));
 
         // The epoch is the configuration's version. A session never goes back to an older one (E5).

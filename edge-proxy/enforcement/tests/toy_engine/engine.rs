@@ -121,6 +121,7 @@ impl<J: Journal> ToySession<J> {
             may_sync_at_commit: false,
             is_measured,
             disclosure: None,
+            flows: None,
         })
     }
 

@@ -260,7 +260,7 @@ impl MysqlDecision {
         indexed: Option<&DisclosureScope>,
     ) -> Self {
         let is_masked = outcome.reads_masked_values(request.masks);
-        let MysqlOutcome { mut analysis, decision: policy, sqlstate, data_check } = outcome;
+        let MysqlOutcome { mut analysis, decision: policy, sqlstate, data_check, flows } = outcome;
         let mut insertable_masks = std::mem::take(&mut analysis.insertable_masks);
 
         let facts = &analysis.facts;
@@ -299,6 +299,7 @@ impl MysqlDecision {
                 may_sync_at_commit: false,
                 is_measured,
                 disclosure,
+                flows,
                 redact_binds: record.redact_binds,
             },
             sql: analysis.sql,

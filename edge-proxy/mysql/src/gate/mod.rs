@@ -8,6 +8,7 @@ pub mod state;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+use writ_decision::flows::{ColumnBaseline, SessionFlowState};
 use writ_decision::limited_roles::{ColumnAccess, LimitedRole, MaskEvaluator};
 use writ_decision::missing_features::MISSING_FEATURE_HINT;
 use writ_decision::{VisibleColumn, builtin_denial, tags_read_by_statement, visible_columns};
@@ -51,6 +52,7 @@ pub struct MysqlGate {
     role: Option<Arc<LimitedRole>>,
     /// The limit on the wait for a lock, as of the login.
     pub(crate) lock_timeout: Option<DurationMs>,
+    flows: SessionFlowState,
     decisions: DecisionCache<(Arc<Decision>, FactDetails)>,
 }
 
@@ -146,6 +148,7 @@ impl MysqlGate {
             access,
             role: None,
             lock_timeout: terms.lock_timeout,
+            flows: SessionFlowState::default(),
             decisions: DecisionCache::new(CACHE_BYTES_MAX, Arc::default()),
         };
 
@@ -180,6 +183,23 @@ impl MysqlGate {
         self.inputs.note_change();
     }
 
+    /// Makes the columns that `baseline` lacks count as new, because the session's deployment has created them.
+    pub fn join_deployment(&mut self, baseline: Option<Arc<ColumnBaseline>>) {
+        self.flows.baseline = baseline;
+    }
+
+    /// Remembers the sensitive data that a statement leaves in temporary tables and variables.
+    pub(crate) fn note_retained_values(&mut self, decision: &MysqlDecision) {
+        if decision.flows.as_ref().is_some_and(|flows| self.flows.note_forwarded(flows)) {
+            self.inputs.note_change();
+        }
+    }
+
+    /// Forgets that data, because the server has reset the session.
+    pub(crate) fn forget_retained_values(&mut self) {
+        self.flows.reset();
+    }
+
     pub(crate) fn has_masked_data(&self) -> bool {
         writ_mysql::masks_user_data(&self.masks)
     }
@@ -190,7 +210,13 @@ impl MysqlGate {
         names: &'a NameScope,
     ) -> MysqlRequest<'a> {
         let policy = self.inputs.policy_context(context, None);
-        MysqlRequest { policy, database: &self.state().tables, names, masks: &self.masks }
+        MysqlRequest {
+            policy,
+            database: &self.state().tables,
+            names,
+            masks: &self.masks,
+            session: &self.flows,
+        }
     }
 
     /// Analyzes the SQL `text`, and decides whether policy allows it, denies it or requires an
@@ -357,7 +383,7 @@ impl MysqlGate {
         let context = self.authorization().request_context(now);
         let names = NameScope::default();
         let request = self.request(&context, &names);
-        let outcome = MysqlOutcome { analysis, decision, sqlstate, data_check: None };
+        let outcome = MysqlOutcome { analysis, decision, sqlstate, data_check: None, flows: None };
 
         let text = format!("/* {description} */");
         let details = FactDetails::default();

@@ -139,6 +139,7 @@ impl MysqlSession {
     fn start_reset(&mut self) {
         self.prepared.clear();
         self.server.names.temporary_tables.clear();
+        self.gate.forget_retained_values();
         self.server.retained_columns.clear();
         self.server.has_table_locks = false;
         let read_only =

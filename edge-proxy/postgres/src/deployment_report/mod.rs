@@ -37,7 +37,12 @@ pub fn snapshot_from_rows(
         }
     }
 
-    DatabaseSnapshot::from_objects(&state.catalog, state.sensitive_columns(), objects)
+    DatabaseSnapshot::from_objects(
+        &state.catalog,
+        state.sensitive_columns(),
+        &state.known_columns,
+        objects,
+    )
 }
 
 /// Returns the query that samples columns of one table, for [`DatabaseSnapshot::add_samples`].

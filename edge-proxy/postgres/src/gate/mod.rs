@@ -209,6 +209,7 @@ impl PostgresDecision {
                 may_sync_at_commit: self.may_sync_at_commit,
                 is_measured: self.is_measured,
                 disclosure: self.disclosure.clone(),
+                flows: self.flows.clone(),
             },
         }
     }

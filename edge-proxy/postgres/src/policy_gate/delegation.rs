@@ -3,15 +3,23 @@
 
 use std::sync::Arc;
 
+use writ_decision::flows::ColumnBaseline;
 use writ_decision::{VisibleColumn, visible_columns};
+use writ_enforcement::deployment::UsedColumns;
 use writ_model::Relation;
 
 use super::PolicyGate;
 
 impl PolicyGate {
-    /// Collects the columns that this session uses, for its deployment's report.
-    pub fn track_used_columns(&mut self, used: Arc<writ_enforcement::deployment::UsedColumns>) {
-        self.evaluator.earlier_statements.get_or_insert_default().used_columns = Some(used);
+    /// Collects the columns that this session uses, for its deployment's report. Columns that `baseline` lacks count as new.
+    pub fn join_deployment(
+        &mut self,
+        used: Arc<UsedColumns>,
+        baseline: Option<Arc<ColumnBaseline>>,
+    ) {
+        let earlier = self.evaluator.earlier_statements.get_or_insert_default();
+        earlier.used_columns = Some(used);
+        earlier.flows.baseline = baseline;
     }
 
     /// Returns the readable columns of a relation, or `None` if policy does not let the principal read it.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use writ_audit::EncodedInputs;
+use writ_decision::flows::StatementFlows;
 use writ_decision::simulation::CATALOG_SNAPSHOT_QUERY;
 use writ_decision::{PolicyContext, opaque_facts};
 use writ_enforcement::disclosure::DisclosureScope;
@@ -163,11 +164,13 @@ impl StatementEvaluator {
         })
     }
 
-    /// Decides an EXECUTE. `facts` includes the facts of the prepared statements that it runs.
+    /// Decides an EXECUTE. `facts` includes the facts of the prepared statements that it runs, and `executed` has
+    /// their flows of sensitive data.
     pub(super) fn decide_execute(
         &self,
         outer: &PostgresDecision,
         facts: StatementFacts,
+        executed: &[&StatementFlows],
         expected: Option<Option<u64>>,
         now: Timestamp,
     ) -> PostgresDecision {
@@ -175,7 +178,7 @@ impl StatementEvaluator {
         let masks = self.scope.masks.as_deref().unwrap_or(&none);
         let context = self.request_context(&outer.text, expected, now);
         let question = self.decision_request(&context, masks);
-        self.decide_on_facts(&outer.text, facts, Some(outer), &question, expected)
+        self.decide_on_facts(&outer.text, facts, Some((outer, executed)), &question, expected)
     }
 
     pub(super) fn request_context(
@@ -204,6 +207,7 @@ impl StatementEvaluator {
             sensitive: self.sensitive_columns(),
             masks,
             shared: self.inputs.state().classified_catalog(),
+            session: self.flow_state(),
         }
     }
 
@@ -254,17 +258,18 @@ impl StatementEvaluator {
     /// Decides a statement from `facts` (the tables, columns and functions that it uses) that the
     /// caller supplies, instead of analyzing `text`.
     ///
-    /// For an EXECUTE, `facts` includes those of the prepared statement, and `outer` is the
-    /// decision on the EXECUTE's own SQL. `row_estimate` is the planner's answer, if it was asked
+    /// For an EXECUTE, `facts` includes those of the prepared statement, and `execute` has the
+    /// decision on the EXECUTE's own SQL and the flows of the prepared statements. `row_estimate` is the planner's answer, if it was asked
     /// for one.
     fn decide_on_facts(
         &self,
         text: &[u8],
         facts: StatementFacts,
-        outer: Option<&PostgresDecision>,
+        execute: Option<(&PostgresDecision, &[&StatementFlows])>,
         request: &DecisionRequest<'_>,
         row_estimate: Option<Option<u64>>,
     ) -> PostgresDecision {
+        let outer = execute.map(|(outer, _)| outer);
         let (on_facts, source) = self.evaluate_policy(request, text, &facts);
 
         // In a deployment (an approved run of a migration tool), the verdict also depends on a
@@ -287,6 +292,9 @@ impl StatementEvaluator {
         {
             outcome.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
             outcome.masking = outer.masking.clone();
+        }
+        if let Some((_, executed)) = execute {
+            request.follow_tags(&String::from_utf8_lossy(text), &mut outcome, executed);
         }
         self.build_decision(text, None, outcome, source.inputs, request, row_estimate)
     }
@@ -466,10 +474,11 @@ fn matches_cached_decision(
         may_leak_via_constraint,
         guess_count,
         leaks_after_commit,
+        flows,
     } = outcome;
 
-    // Rewritten SQL, and the written values that may be masks, are specific to one SQL string.
-    if rewritten.is_some() || !mask_write_backs.is_empty() {
+    // Rewritten SQL, flows, and the written values that may be masks, are specific to one SQL string.
+    if rewritten.is_some() || flows.is_some() || !mask_write_backs.is_empty() {
         return false;
     }
 

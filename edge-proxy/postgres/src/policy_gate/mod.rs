@@ -33,6 +33,7 @@ use rolled_back::RolledBackStatements;
 use state::{DatabaseState, DecisionScope, ScopeKey};
 pub use state_source::DatabaseStateSource;
 pub use writ_decision::VisibleColumn;
+use writ_decision::flows::SessionFlowState;
 use writ_decision::limited_roles::LimitedRole;
 use writ_decision::simulation::CATALOG_SNAPSHOT_QUERY;
 use writ_decision::{SensitiveColumns, opaque_facts};
@@ -75,6 +76,7 @@ struct ConnectionDetails {
 struct EarlierStatements {
     rolled_back: RolledBackStatements,
     used_columns: Option<Arc<writ_enforcement::deployment::UsedColumns>>,
+    flows: SessionFlowState,
     /// The size of `has_read` in the decision on the last forwarded statement.
     tags_when_forwarded: usize,
 }
@@ -219,9 +221,10 @@ impl StatementEvaluator {
     fn is_uncacheable(&self, text: &[u8], decision: &PostgresDecision) -> bool {
         // A rename depends on what the name recently referred to, and stopping a session depends on
         // whether it exists. A copy of the catalog is too large to keep, and a session's label must
-        // not reach other sessions.
+        // not reach other sessions. Statements with the same facts can have different flows.
         let is_rename = !decision.facts.ddl.moves.is_empty();
         is_rename
+            || decision.flows.is_some()
             || decision.stop_request.is_some()
             || text == CATALOG_SNAPSHOT_QUERY.as_bytes()
             || self.embeds_session_label(&decision.facts)
@@ -243,6 +246,10 @@ impl StatementEvaluator {
     #[must_use]
     fn catalog(&self) -> &Catalog {
         self.local_catalog.as_ref().map_or(&self.inputs.state().catalog, |own| &own.catalog)
+    }
+
+    fn flow_state(&self) -> &SessionFlowState {
+        self.earlier_statements.as_ref().map_or(SessionFlowState::empty(), |earlier| &earlier.flows)
     }
 
     fn sensitive_columns(&self) -> &SensitiveColumns {
@@ -347,7 +354,9 @@ impl Gate for PolicyGate {
             known_statements.filter_map(|statement| statement.row_estimate?).max();
         let planner_answer = largest_estimate.map(Some);
 
-        let mut decision = self.evaluator.decide_execute(outer, facts, planner_answer, now);
+        let flows: Vec<_> =
+            prepared.iter().flatten().filter_map(|it| it.flows.as_deref()).collect();
+        let mut decision = self.evaluator.decide_execute(outer, facts, &flows, planner_answer, now);
         // The SQL to send is still that of `outer`. The prepared statements contribute what they
         // could reveal about masked values, and their SQL for the audit record.
         decision.qualified.clone_from(&outer.qualified);
@@ -474,7 +483,7 @@ impl Gate for PolicyGate {
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
         let decision = Arc::new(self.evaluator.decide(text, Some(rows), now));
-        if !self.evaluator.embeds_session_label(&decision.facts)
+        if !self.evaluator.is_uncacheable(text, &decision)
             && self.evaluator.rolled_back_changes(text).is_none()
         {
             self.evaluator.scope.cache_by_text(&decision);
@@ -539,14 +548,18 @@ impl Gate for PolicyGate {
             self.switch_decision_cache_scope(now);
         }
 
+        if let Some(flows) = &decision.flows
+            && self.evaluator.earlier_statements.get_or_insert_default().flows.note_forwarded(flows)
+        {
+            self.switch_decision_cache_scope(now);
+        }
+
         let facts = &*decision.facts;
         if let Some(delegated) = &self.evaluator.inputs.authorization().client().delegated {
             let earlier = self.evaluator.earlier_statements.get_or_insert_default();
             earlier.tags_when_forwarded = delegated.has_read.len();
             if let Some(used) = &earlier.used_columns {
-                used.record_statement(crate::ENGINE, facts, || {
-                    writ_postgres::column_assignments(&String::from_utf8_lossy(&decision.text))
-                });
+                used.record_statement(crate::ENGINE, facts);
             }
             if let (None, Ok(masks)) =
                 (self.evaluator.inputs.authorization().deployment(), &self.evaluator.scope.masks)

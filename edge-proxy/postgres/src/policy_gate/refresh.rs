@@ -40,7 +40,8 @@ impl PolicyGate {
 
         // E5: decisions made while stale must not share a cache with fresh ones. Neither may those that depend on the
         // contents of temporary tables.
-        let has_copies = !evaluator.sql_names.temporary_copies.is_empty();
+        let has_copies = !evaluator.sql_names.temporary_copies.is_empty()
+            || evaluator.flow_state().holds_sensitive_data();
         if evaluator.inputs.staleness().affects_decisions() || has_copies {
             evaluator.scope = DecisionScope::unshared(evaluator.scope.masks.clone());
         }

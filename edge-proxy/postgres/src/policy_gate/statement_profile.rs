@@ -81,6 +81,7 @@ pub(super) fn build_decision(
             may_sync_at_commit: false,
             is_measured: false,
             disclosure: None,
+            flows: outcome.flows,
             redact_binds,
         },
     }

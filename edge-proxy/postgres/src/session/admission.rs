@@ -113,6 +113,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             }
             AdmissionEvent::Sync(seq) => Effect::Sync(seq),
             AdmissionEvent::RequestApproval(request) => Effect::RequestApproval(request),
+            AdmissionEvent::PublishFlows(publication) => Effect::PublishFlows(publication),
             AdmissionEvent::UseGrant { number, id, digest } => {
                 Effect::UseGrant { number, id, digest }
             }

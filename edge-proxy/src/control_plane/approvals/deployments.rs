@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tonic::Code;
+use writ_decision::flows::ColumnBaseline;
 use writ_enforcement::deployment::{DatabaseSnapshot, UsedColumns};
 use writ_model::approval::deployment::DeploymentReport;
 use writ_model::config::PrincipalLookup;
@@ -66,10 +67,17 @@ fn load_deployment(path: PathBuf) -> Option<StoredDeployment> {
 /// The state that a deployment's sessions at this edge share.
 pub(crate) struct FollowedDeployment {
     database: Arc<dyn ServedDatabase>,
-    /// Set once the database's earlier state is read.
-    baseline_read: OnceCell<()>,
+    /// The columns from before the deployment, once the database's earlier state is read.
+    baseline_columns: OnceCell<Arc<ColumnBaseline>>,
     pub(crate) connections: DeploymentConnections,
     pub(crate) used_columns: Arc<UsedColumns>,
+}
+
+impl FollowedDeployment {
+    /// Returns the columns from before the deployment.
+    pub(crate) fn baseline_columns(&self) -> Option<Arc<ColumnBaseline>> {
+        self.baseline_columns.get().cloned()
+    }
 }
 
 impl ApprovalClient {
@@ -99,6 +107,7 @@ impl ApprovalClient {
                 .await
                 .map_err(|error| error.to_string())?;
 
+            let columns = Arc::clone(&baseline.columns);
             let reporting = self.clone().report_when_deployment_ends(
                 deployment.clone(),
                 baseline,
@@ -106,10 +115,10 @@ impl ApprovalClient {
                 Arc::clone(databases),
             );
             self.runtime.spawn(reporting);
-            Ok::<(), String>(())
+            Ok::<_, String>(columns)
         };
 
-        followed.baseline_read.get_or_try_init(save_baseline_and_start_reporter).await?;
+        followed.baseline_columns.get_or_try_init(save_baseline_and_start_reporter).await?;
         Ok(followed)
     }
 
@@ -132,7 +141,7 @@ impl ApprovalClient {
         };
         let followed = Arc::new(FollowedDeployment {
             database: Arc::clone(served),
-            baseline_read: OnceCell::new(),
+            baseline_columns: OnceCell::new(),
             connections: DeploymentConnections::default(),
             used_columns: Arc::new(used_columns),
         });
@@ -299,5 +308,5 @@ async fn build_report(
 
     let after = served.read_snapshot(Some(before), &followed.used_columns).await?;
     let problems = served.read_login_problems().await?;
-    Ok(after.report_changes(before, &followed.used_columns, problems))
+    Ok(after.report_changes(before, problems))
 }

@@ -21,6 +21,7 @@ use crate::open_sessions::mailbox::EventSender;
 use crate::open_sessions::registry::{EffectReply, SessionEvent};
 
 pub(crate) mod deployments;
+mod flows;
 mod request;
 pub(crate) mod scripts;
 pub(crate) mod templates;
@@ -154,6 +155,8 @@ struct WatchedApproval {
     key: String,
     /// True once the session was told that it may use its grant.
     granted: bool,
+    /// True if the request decides a copy of sensitive data. Its approval gives no grant.
+    is_for_exposure: bool,
     states: Option<Streaming<v1::Approval>>,
 }
 
@@ -332,6 +335,7 @@ impl ApprovalClient {
     ) -> Result<(WatchedApproval, DurationMs), String> {
         let key = request.idempotency_key.clone();
         let runs_later = request.runs_later();
+        let is_for_exposure = request.is_for_exposure();
 
         let ticket = self.submit(request).await?;
         let id = parse_approval_id(&ticket.id)?;
@@ -343,7 +347,7 @@ impl ApprovalClient {
             let details = runs_later.then_some(ticket);
             notifier.announce(id.clone(), expires, details);
         }
-        Ok((WatchedApproval { id, key, granted, states: None }, expires))
+        Ok((WatchedApproval { id, key, granted, is_for_exposure, states: None }, expires))
     }
 
     /// Tells the control plane that the session no longer needs its request or its grant.
@@ -416,6 +420,10 @@ impl ApprovalClient {
             }
             // Only this session can use the grant that it was told about, so this is its own use.
             ApprovalProgress::Used if watched.granted => Ok(RequestStatus::Open),
+            ApprovalProgress::Used if watched.is_for_exposure => {
+                notifier.notify(ApprovalUpdate::Granted);
+                Ok(RequestStatus::Ended)
+            }
             ApprovalProgress::Used => Err("its grant was used already".into()),
             ApprovalProgress::Ended(reason) => {
                 notifier.notify(ApprovalUpdate::Ended(reason));

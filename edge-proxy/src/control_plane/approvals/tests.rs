@@ -48,6 +48,13 @@ impl EdgeService for Fake {
         unimplemented_rpc()
     }
 
+    async fn publish_flows(
+        &self,
+        _: Request<v1::PublishFlowsRequest>,
+    ) -> Result<Response<v1::PublishFlowsReply>, Status> {
+        unimplemented_rpc()
+    }
+
     async fn renew(
         &self,
         _: Request<v1::RenewRequest>,

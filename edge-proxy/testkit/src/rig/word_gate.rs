@@ -316,6 +316,7 @@ impl WordGate {
                 may_sync_at_commit: word == "strictrows",
                 is_measured: false,
                 disclosure: None,
+                flows: None,
             },
         })
     }

@@ -11,7 +11,7 @@ const COMMENT_CHARS_MAX: usize = 300;
 /// The longest excerpt of the client's application name or address, in characters.
 const CLIENT_CHARS_MAX: usize = 63;
 /// The sections of an impact report that are shown directly below the SQL.
-pub(super) const MEASURED_SECTIONS: [&str; 2] = ["Dry run", "Limit"];
+pub(super) const MEASURED_SECTIONS: [&str; 3] = ["Copies", "Dry run", "Limit"];
 /// The maximum number of sensitive columns that are listed.
 const COLUMNS_MAX: usize = 50;
 
@@ -28,6 +28,7 @@ pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalReque
                 @let text = html! { @for line in lines { div { (Untrusted(line)) } } };
                 (detail_entry(title, &text))
             }
+            (text_detail_entry("Without a tag, readable by", &approval.exposed_to))
             @if request.config.is_none() { (text_detail_entry(reason_label, &request.reason)) }
 
             // These entries describe temporary access.

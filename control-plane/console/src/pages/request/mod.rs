@@ -36,6 +36,8 @@ const OUTCOME_POLL_WINDOW: i64 = 10 * time::MINUTE;
 enum VoteChoice {
     Confirm,
     Approve,
+    /// Allows a copy of sensitive data without tagging its target.
+    Harmless,
     Deny,
 }
 
@@ -110,6 +112,10 @@ fn vote_command(id: &str, form: &VoteForm) -> Command {
     let id = id.to_owned();
     match form.vote {
         VoteChoice::Confirm => Command::ConfirmApproval(v1::ConfirmApproval { id }),
+        VoteChoice::Harmless => {
+            let reason = form.reason.trim().to_owned();
+            Command::DeclareHarmless(v1::DeclareHarmless { id, reason })
+        }
         VoteChoice::Approve | VoteChoice::Deny => Command::VoteApproval(v1::VoteApproval {
             id,
             approve: matches!(form.vote, VoteChoice::Approve),
@@ -330,6 +336,14 @@ fn vote_form(
                     @if approval.sessions_waiting > 1 {
                         ", in each of " (approval.sessions_waiting) " sessions"
                     }
+                }
+            }
+
+            @if request.is_for_exposure() {
+                form method="post" action=(url) {
+                    (csrf_field)
+                    input type="hidden" name="vote" value="harmless";
+                    button { "Harmless: allow it without a tag" }
                 }
             }
 

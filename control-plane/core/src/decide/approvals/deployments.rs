@@ -344,6 +344,9 @@ fn tag_copies(
         if columns_to_keep.contains(&column) || is_text_trust_tag(&tag) || is_safe_view_tag(&tag) {
             continue;
         }
+        if classifications.is_some_and(|known| known.flows.has_flow_into(&column)) {
+            continue;
+        }
         let classification = ColumnClassification {
             column,
             tag: Some(tag),

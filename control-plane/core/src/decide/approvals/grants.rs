@@ -4,7 +4,7 @@ use writ_model::approval::LATER_RUN_PERIOD;
 use writ_model::{DurationMs, Timestamp};
 
 use super::pending::APPROVAL_TIMEOUT_MAX;
-use super::{access, observe, templates};
+use super::{access, exposures, observe, templates};
 use crate::event::Event;
 use crate::state::ControlState;
 use crate::types::approvals::Approval;
@@ -43,6 +43,7 @@ pub(super) fn grant_events(
     // versions.
     let mut events = templates::end_replaced_versions(state, approval);
     events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(usable_for) });
+    events.extend(exposures::tag_targets(state, request)?);
 
     // Temporary access starts with its grant, provided that the policy and the requester's groups
     // have not changed. Emergency access has already started, and this grant only completes its

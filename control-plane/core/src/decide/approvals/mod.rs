@@ -5,6 +5,7 @@ pub(super) mod access;
 mod config_changes;
 mod confirmation;
 mod deployments;
+mod exposures;
 mod grants;
 pub(crate) mod join;
 mod later_runs;
@@ -61,22 +62,23 @@ pub(super) fn decide(
         }
 
         // People decide a request with these commands.
-        ApprovalCommand::Vote {
-            id,
+        &ApprovalCommand::Vote {
+            ref id,
             approve: true,
             sessions,
-            reason,
-            follow_up,
+            ref reason,
+            ref follow_up,
             authenticated_at,
         } => {
-            let sessions = *sessions;
-            let authenticated_at = *authenticated_at;
             let vote =
                 ApprovingVote { id, reason, sessions, follow_up, authenticated_at, slack: None };
             decide_approve_vote(state, actor, at, &vote)
         }
         ApprovalCommand::Vote { id, approve: false, reason, .. } => {
             decline_or_deny(state, (actor, at), id, reason)
+        }
+        ApprovalCommand::DeclareHarmless { id, reason } => {
+            exposures::declare_harmless(state, (actor, at), id, reason)
         }
         ApprovalCommand::VoteInSlack(vote) => slack_votes::decide(state, (actor, at), vote),
         ApprovalCommand::Confirm { id, authenticated_at } => {

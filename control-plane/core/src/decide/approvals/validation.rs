@@ -6,10 +6,12 @@ use writ_model::approval::script::STATEMENTS_MAX;
 use writ_model::delegation::PURPOSE_BYTES_MAX;
 use writ_model::{ApprovalStep, DurationMs};
 
+use crate::decide::databases::flows::check_flows;
 use crate::state::approvals::later_runs::find_ticket;
 use crate::types::approvals::request::{ApprovalRequest, RequestSubject};
 use crate::types::refusal::Refusal;
 use crate::types::text::check_length;
+use crate::{GROUP_ADMINS, GROUP_DBA};
 
 /// The largest quorum that a request may require.
 const QUORUM_MAX: u32 = 16;
@@ -126,8 +128,28 @@ fn check_steps_and_details(request: &ApprovalRequest) -> Result<(), Refusal> {
         ));
     }
 
+    check_exposures(request)?;
     let details = serde_json::to_vec(&(earlier_steps, impact, template)).unwrap_or_default();
     check_size(NAME_LIST_BYTES_MAX, "its impact report", details.len())
+}
+
+/// Checks a request that would tag columns. Only those who may classify columns can decide it.
+fn check_exposures(request: &ApprovalRequest) -> Result<(), Refusal> {
+    if request.exposures().is_empty() {
+        return Ok(());
+    }
+
+    let may_classify = |group: &&str| [GROUP_ADMINS, GROUP_DBA].contains(group);
+    let is_valid = matches!(request.subject, RequestSubject::Statement { .. })
+        && request.quorum == 1
+        && request.earlier_steps.is_empty()
+        && request.approver_groups().iter().all(may_classify);
+    if !is_valid {
+        return Err(Refusal::Invalid(
+            "a copy of sensitive data is decided by one administrator or DBA".to_owned(),
+        ));
+    }
+    check_flows(request.exposures())
 }
 
 fn check_size(bytes_max: usize, what: &str, bytes: usize) -> Result<(), Refusal> {

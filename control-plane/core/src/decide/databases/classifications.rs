@@ -6,7 +6,7 @@ use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text::{TRUSTED_TEXT, UNTRUSTED_TEXT, is_text_trust_tag};
 use writ_model::ids::DETECTED_TAGS;
 use writ_model::mask::{SAFE_VIEW_COLUMN, is_safe_view_tag};
-use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
+use writ_model::{ColumnRef, DatabaseKey, Tag};
 
 use crate::event::Event;
 use crate::state::ControlState;
@@ -28,26 +28,13 @@ const TYPO_SIMILARITY_MIN: f64 = 0.85;
 /// The maximum edit distance at which a tag is treated as a typo of another.
 const TAG_TYPO_DISTANCE_MAX: usize = 2;
 
-/// Handles the report of an edge (proxy) on which columns of the database `name` it found to be
-/// sensitive, and returns the events to log. The report replaces the previous one. `environment` is
-/// the edge's environment.
+/// Handles an edge's report on which columns of the database `key` it found to be sensitive, and returns the events to
+/// log. The report replaces the previous one.
 pub(super) fn decide_detection_report(
     state: &ControlState,
-    environment: Option<&EnvironmentName>,
-    name: &DatabaseName,
+    key: &DatabaseKey,
     columns: &[ColumnClassification],
 ) -> Result<Vec<Event>, Refusal> {
-    // An edge may report only on the databases of its own environment.
-    let database =
-        environment.and_then(|environment| state.database_in_environment(environment, name));
-    let Some((key, _)) = database else {
-        // This lookup fails if the database does not exist at all. Otherwise the refusal names its
-        // environment.
-        let (_, elsewhere) = state.find_database(name)?;
-        let required = format!("environment {}", elsewhere.environment);
-        return Err(Refusal::Forbidden { actor: "this edge".to_owned(), required });
-    };
-
     if columns.len() > CLASSIFIED_COLUMNS_MAX {
         return Err(Refusal::Invalid(format!(
             "a database can have at most {CLASSIFIED_COLUMNS_MAX} classified columns, not {}",
@@ -72,13 +59,13 @@ pub(super) fn decide_detection_report(
 
     // Edges report repeatedly, from different samples of the data. Each logged report makes a new
     // configuration version for all edges, so an equivalent one is not logged.
-    if let Some(stored) = state.classifications.get(&key)
+    if let Some(stored) = state.classifications.get(key)
         && is_equivalent_report(stored, &reported)
     {
         return Ok(Vec::new());
     }
 
-    Ok(split_report_into_events(&key, reported))
+    Ok(split_report_into_events(key, reported))
 }
 
 /// Returns true if the sorted columns in `reported` are equivalent to the stored detections.
@@ -262,8 +249,9 @@ fn override_events(
     };
 
     if let Some(stored) = state.classifications.get(database) {
-        // Repeating an identical override changes nothing.
-        if stored.overrides.contains(&classification) {
+        // Repeating an identical override changes nothing, unless a flow has tagged the column since.
+        let ends_flow = tag.is_none() && stored.flows.has_overridable_flow(column);
+        if stored.overrides.contains(&classification) && !ends_flow {
             return Ok(Vec::new());
         }
         let is_replacement = stored.overrides.iter().any(|existing| existing.column == *column);
@@ -292,7 +280,7 @@ pub(super) fn decide_remove_override(
 
 /// Checks the length of the column's names. They are stored in the log and on every node of the
 /// environment.
-fn check_name_lengths(column: &ColumnRef) -> Result<(), Refusal> {
+pub(super) fn check_name_lengths(column: &ColumnRef) -> Result<(), Refusal> {
     let ColumnRef { schema, relation, column } = column;
     let longest = [schema, relation, column].into_iter().map(String::len).max().unwrap_or(0);
     if longest <= COLUMN_NAME_BYTES_MAX {

@@ -1,6 +1,7 @@
 //! Decides the commands for environments, databases and column classifications.
 
 pub(super) mod classifications;
+pub(super) mod flows;
 
 use writ_model::config::{
     CA_FILE_TAG, ConnectionPooling, Database, Environment, POOL_SIZE_MAX, UpstreamTls,
@@ -8,14 +9,15 @@ use writ_model::config::{
 use writ_model::database_reference::qualified_name;
 use writ_model::limited_role::RoleSettings;
 use writ_model::role::ROLE_RULES_MAX;
-use writ_model::{DatabaseKey, EnvironmentName};
+use writ_model::{DatabaseKey, DatabaseName, EnvironmentName};
 
 use super::confusable_names;
 use crate::command::CommandContext;
 use crate::command::databases::DatabaseCommand;
 use crate::event::Event;
 use crate::state::ControlState;
-use crate::state::callers::{require_edge_caller, require_group_member};
+use crate::state::callers::{require_edge_caller, require_group_member, require_system_caller};
+use crate::types::actor::ActorName;
 use crate::types::databases::login_methods::check_login_options;
 use crate::types::refusal::Refusal;
 use crate::types::text::check_length;
@@ -48,13 +50,16 @@ pub(super) fn decide(
 
         // Edges report the classifications that they detect.
         DatabaseCommand::ReportClassification { database, columns } => {
-            let (_, node) = require_edge_caller(state, actor)?;
-            classifications::decide_detection_report(
-                state,
-                node.environment.as_ref(),
-                database,
-                columns,
-            )
+            let key = database_of_calling_edge(state, actor, database)?;
+            classifications::decide_detection_report(state, &key, columns)
+        }
+        DatabaseCommand::RecordFlows { database, flows, principal } => {
+            let key = database_of_calling_edge(state, actor, database)?;
+            flows::record_flows(state, &key, flows, principal)
+        }
+        DatabaseCommand::ConfirmFlows { database, through } => {
+            require_system_caller(actor)?;
+            Ok(flows::confirm_flows(state, database, *through))
         }
 
         // Administrators and DBAs may correct a classification by hand.
@@ -84,6 +89,24 @@ pub(super) fn decide(
             Ok(classifications::decide_remove_override(state, key, column))
         }
     }
+}
+
+/// Returns the key of the database `name`. An edge may report only on the databases of its own environment.
+fn database_of_calling_edge(
+    state: &ControlState,
+    actor: &ActorName,
+    name: &DatabaseName,
+) -> Result<DatabaseKey, Refusal> {
+    let (_, edge) = require_edge_caller(state, actor)?;
+    let environment = edge.environment.as_ref();
+    if let Some((key, _)) = environment.and_then(|it| state.database_in_environment(it, name)) {
+        return Ok(key);
+    }
+
+    // This lookup fails if the database does not exist at all. Otherwise the refusal names its environment.
+    let (_, elsewhere) = state.find_database(name)?;
+    let required = format!("environment {}", elsewhere.environment);
+    Err(Refusal::Forbidden { actor: "this edge".to_owned(), required })
 }
 
 pub(super) fn require_environment(

@@ -9,7 +9,7 @@ use writ_model::config::EdgeConfig;
 use writ_model::{DatabaseKey, DatabaseName, DurationMs, Principal, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::decide::databases::classifications;
+use crate::decide::databases::{classifications, flows};
 use crate::decide::identity::principals;
 use crate::event::Event;
 use crate::state::ControlState;
@@ -63,6 +63,11 @@ pub(super) fn revocation_events(
     for (name, columns) in &known.classifications {
         if let Some(key) = &database_key(state, known, name) {
             events.extend(classifications::adopt_sensitive_tags(state, key, columns));
+        }
+    }
+    for (name, recorded) in &known.flows {
+        if let Some(key) = &database_key(state, known, name) {
+            events.extend(flows::adopt_flows(state, key, recorded));
         }
     }
 

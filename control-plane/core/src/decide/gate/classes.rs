@@ -51,6 +51,8 @@ macro_rules! node_reports {
             | Event::NodeRenewed { .. }
             | Event::ControlNodeJoined { .. }
             | Event::ClassificationDetected { .. }
+            | Event::FlowsRecorded { .. }
+            | Event::FlowsConfirmed { .. }
             | Event::EpochPassed { .. }
             | Event::LogRestored {}
             | Event::RecordsDiverged { .. }
@@ -148,6 +150,7 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         | Event::FirstAdministratorNamed { .. }
         | Event::PoliciesApplied { .. }
         | Event::DatabaseSet { .. }
+        | Event::FlowsDeclaredHarmless { .. }
         | Event::PasswordSet { .. }
         | Event::JoinTokenIssued { .. }
         | Event::ControlNodeInvited { .. }
@@ -269,11 +272,12 @@ fn is_marked_harmless(state: &ControlState, database: &DatabaseKey, column: &Col
     find_column_override(state, database, column) == Some(None)
 }
 
-/// Returns the number of a database's overrides that protect a column.
+/// Returns the number of a database's overrides and flows that protect a column. No scan would find them again.
 pub(super) fn count_protective_tags(state: &ControlState, database: &DatabaseKey) -> usize {
+    let Some(known) = state.classifications.get(database) else { return 0 };
     let overrides =
-        state.classifications.get(database).into_iter().flat_map(|it| it.overrides.iter());
-    overrides.filter(|it| it.tag.as_ref().is_some_and(is_protective_tag)).count()
+        known.overrides.iter().filter(|it| it.tag.as_ref().is_some_and(is_protective_tag));
+    overrides.count() + known.flows.tagging_flows().count()
 }
 
 /// Returns false for the tags that give access: those of trusted text and of safe views.

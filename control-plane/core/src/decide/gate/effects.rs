@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use writ_model::config::{ColumnClassification, Database, Environment};
 use writ_model::disclosure::DisclosureSettings;
+use writ_model::flow::{ColumnFlow, describe_flows};
 use writ_model::mask::is_safe_view_tag;
 use writ_model::text::pluralize;
 use writ_model::{ColumnRef, DatabaseKey, GroupName, PrincipalId, Tag, Timestamp};
@@ -155,6 +156,9 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
         }
         Event::ClassificationReset { database, column } => {
             classification_effect(state, database, column, None)
+        }
+        Event::FlowsDeclaredHarmless { database, flows, reason } => {
+            effect_of_declaring_harmless(database, flows, reason)
         }
         Event::DatabaseSet { database, .. } => effect_of_setting_database(state, database),
         Event::DatabaseRemoved { name } => {
@@ -398,6 +402,20 @@ fn classification_effect(
     let reason = if manual.reason.is_empty() { None } else { Some(manual.reason.as_str()) };
     let new = tag_json(Some(tag_name(manual.tag.as_ref())), "manual", reason);
     Effect { action, object, old, new }
+}
+
+fn effect_of_declaring_harmless(
+    database: &DatabaseKey,
+    flows: &[ColumnFlow],
+    reason: &str,
+) -> Effect {
+    let copies: Vec<String> = flows.iter().map(ColumnFlow::describe).collect();
+    Effect {
+        action: format!("allow unmasked copies of {} in {database}", describe_flows(flows)),
+        object: format!("harmless copies in {database}"),
+        old: Value::Null,
+        new: json!({ "copies": copies, "reason": reason }),
+    }
 }
 
 fn effect_of_setting_database(state: &ControlState, new: &Database) -> Effect {

@@ -40,7 +40,11 @@ pub(super) fn is_exempt(state: &ControlState, command: &Command, event: &Event) 
         Command::Bootstrap { .. } => false,
 
         // These cause no guarded event.
-        Command::Databases(DatabaseCommand::ReportClassification { .. })
+        Command::Databases(
+            DatabaseCommand::ReportClassification { .. }
+            | DatabaseCommand::RecordFlows { .. }
+            | DatabaseCommand::ConfirmFlows { .. },
+        )
         | Command::Monitoring(
             MonitoringCommand::ReportFindings { .. } | MonitoringCommand::ReportProgress { .. },
         )
@@ -119,6 +123,7 @@ fn is_approval_command_exempt(command: &ApprovalCommand, event: &Event) -> bool 
             ..
         }
         | ApprovalCommand::Vote { .. }
+        | ApprovalCommand::DeclareHarmless { .. }
         | ApprovalCommand::VoteInSlack(_)
         | ApprovalCommand::Confirm { .. }
         | ApprovalCommand::RevokeApproval { .. }

@@ -54,12 +54,12 @@ pub(super) fn decide(
             }
         }
         Command::ReportSilence { edge } => {
-            if !silent_edges.contains(&edge) {
+            if !silent_edges.contains_key(&edge) {
                 events.push(Event::EdgeFellSilent { name: edge });
             }
         }
         Command::ReportRecovery { edge } => {
-            if silent_edges.contains(&edge) {
+            if silent_edges.contains_key(&edge) {
                 events.push(Event::EdgeRecovered { name: edge });
             }
         }

@@ -121,6 +121,12 @@ pub(super) fn apply_granted(state: &mut ControlState, id: &ApprovalId, usable_un
     approval.status = if is_access { ApprovalStatus::Used } else { ApprovalStatus::Granted };
     approval.expires_at = usable_until;
     approval.waiters.grant_all();
+
+    // The decision on a copy takes effect by itself, and gives the statement no grant.
+    if !approval.request.exposures().is_empty() {
+        approval.status = ApprovalStatus::Used;
+        approval.waiters.end_all(ApprovalStatus::Used, "");
+    }
 }
 
 pub(super) fn apply_step_advanced(

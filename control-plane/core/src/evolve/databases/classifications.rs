@@ -1,34 +1,51 @@
-//! Applies detected classifications and manual overrides.
+//! Applies detected classifications, manual overrides and flows of sensitive data.
 
 use writ_model::config::ColumnClassification;
-use writ_model::{ColumnRef, DatabaseKey};
+use writ_model::flow::FlowStatus;
 
+use crate::event::{Event, EventEnvelope};
 use crate::persistent_map::PersistentMapExt;
 use crate::state::ControlState;
+use crate::types::databases::classifications::ClassifiedColumns;
 
-pub(crate) fn apply_detected(
-    state: &mut ControlState,
-    database: &DatabaseKey,
-    columns: &[ColumnClassification],
-    continued: bool,
-) {
-    state.classifications.update(database, |known| known.set_detected(columns, continued));
+pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
+    let epoch = envelope.epoch;
+    let all = &mut state.classifications;
+
+    match &envelope.event {
+        Event::ClassificationDetected { database, columns, is_continuation } => {
+            all.update(database, |known| known.set_detected(columns, *is_continuation));
+        }
+        Event::ClassificationOverridden { database, classification } => {
+            all.update(database, |known| set_override(known, classification));
+        }
+        Event::ClassificationReset { database, column } => {
+            if let Some(known) = all.get_mut(database) {
+                known.overrides.retain(|entry| entry.column != *column);
+                known.flows.restore_target(column, epoch);
+            }
+        }
+        Event::FlowsRecorded { database, flows, .. } => {
+            all.update(database, |known| known.flows.set_status(flows, FlowStatus::Pending, epoch));
+        }
+        Event::FlowsConfirmed { database, through } => {
+            all.update(database, |known| known.flows.confirm_through(*through));
+        }
+        Event::FlowsDeclaredHarmless { database, flows, .. } => {
+            all.update(database, |known| {
+                known.flows.set_status(flows, FlowStatus::Harmless, epoch)
+            });
+        }
+        _ => {}
+    }
 }
 
-pub(crate) fn apply_overridden(
-    state: &mut ControlState,
-    database: &DatabaseKey,
-    classification: &ColumnClassification,
-) {
-    state.classifications.update(database, |known| {
-        known.overrides.retain(|c| c.column != classification.column);
-        known.overrides.push(classification.clone());
-        known.overrides.sort_by(|a, b| a.column.cmp(&b.column));
-    });
-}
+fn set_override(known: &mut ClassifiedColumns, classification: &ColumnClassification) {
+    known.overrides.retain(|entry| entry.column != classification.column);
+    known.overrides.push(classification.clone());
+    known.overrides.sort_by(|left, right| left.column.cmp(&right.column));
 
-pub(crate) fn apply_reset(state: &mut ControlState, database: &DatabaseKey, column: &ColumnRef) {
-    if let Some(known) = state.classifications.get_mut(database) {
-        known.overrides.retain(|entry| entry.column != *column);
+    if classification.tag.is_none() {
+        known.flows.override_target(&classification.column);
     }
 }

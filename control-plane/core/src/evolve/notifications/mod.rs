@@ -21,7 +21,7 @@ pub(super) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
                 cursor.delivered = delivered;
             }
         }
-        Event::EdgeFellSilent { name } => _ = silent_edges.insert(name),
+        Event::EdgeFellSilent { name } => _ = silent_edges.insert(name, envelope.at),
         Event::EdgeRecovered { name } => _ = silent_edges.remove(&name),
         Event::AuditGapReported { name, at } => gaps.insert_mut(name, at),
         _ => {}

@@ -40,6 +40,11 @@ impl ControlState {
                 _ => false,
             };
 
+            // The decision on a copy applies to any statement, so one request is enough.
+            if !request.exposures().is_empty() {
+                return is_open && approval.expires_at > at && is_same_copy(earlier, request);
+            }
+
             // The earlier request must be unexpired and unused, and must ask for the same thing.
             is_open
                 && approval.expires_at > at
@@ -76,6 +81,15 @@ pub(crate) fn is_same_sql(known: &ApprovalRequest, request: &ApprovalRequest) ->
         && known.statement_text == request.statement_text
         && known.bind_summary == request.bind_summary
         && known.merge_digest == request.merge_digest
+        && known.exposures() == request.exposures()
+}
+
+fn is_same_copy(known: &ApprovalRequest, request: &ApprovalRequest) -> bool {
+    known.principal == request.principal
+        && known.environment == request.environment
+        && known.database == request.database
+        && known.subject == request.subject
+        && known.exposures() == request.exposures()
 }
 
 fn has_same_terms(known: &ApprovalRequest, request: &ApprovalRequest) -> bool {

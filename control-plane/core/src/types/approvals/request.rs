@@ -7,6 +7,7 @@ use writ_model::approval::impact::Impact;
 use writ_model::approval::script::Script;
 use writ_model::approval::template::Template;
 use writ_model::approval::{HIDDEN_VALUES_NOTE, OMITTED_SETTINGS_NOTE};
+use writ_model::flow::ColumnFlow;
 use writ_model::text::is_invisible_char;
 use writ_model::{
     ApprovalStep, BindingDigest, DatabaseName, DelegationId, DurationMs, EnvironmentName, Epoch,
@@ -164,6 +165,12 @@ impl ApprovalRequest {
     #[must_use]
     pub fn runs_later(&self) -> bool {
         self.has_statement() && self.subject != RequestSubject::HELD_STATEMENT
+    }
+
+    /// Returns the copies of sensitive data into existing columns that the request decides. Most requests have none.
+    #[must_use]
+    pub fn exposures(&self) -> &[ColumnFlow] {
+        self.impact.as_ref().map_or(&[], |impact| &impact.exposures)
     }
 
     /// Returns the script, if that is the subject.

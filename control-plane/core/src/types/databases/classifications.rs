@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use writ_model::ColumnRef;
-use writ_model::config::ColumnClassification;
+use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text::{is_text_trust_tag, is_untrusted_text_column};
+use writ_model::flow::ALL_COLUMNS;
 
+use super::flows::RecordedFlows;
 use crate::persistent_map::CopyOnWrite;
 
 /// The classifications of one database's columns. Overrides survive repeated detection.
@@ -16,6 +18,9 @@ pub struct ClassifiedColumns {
     pub detected: CopyOnWrite<Vec<ColumnClassification>>,
     /// Manual overrides, sorted by column. They take precedence over `detected`.
     pub overrides: CopyOnWrite<Vec<ColumnClassification>>,
+    /// The flows of sensitive data. Their targets have their tags in addition.
+    #[serde(default)]
+    pub flows: RecordedFlows,
 }
 
 impl ClassifiedColumns {
@@ -41,6 +46,37 @@ impl ClassifiedColumns {
         by_column.into_values().collect()
     }
 
+    /// Returns one classification per column, with the tags that it has inherited from other columns.
+    #[must_use]
+    pub fn with_inherited_tags(&self) -> Vec<ColumnClassification> {
+        let effective = self.effective_classifications();
+        effective.into_iter().map(|entry| self.add_inherited_tags(entry)).collect()
+    }
+
+    fn add_inherited_tags(&self, mut entry: ColumnClassification) -> ColumnClassification {
+        let is_marked_harmless =
+            entry.source == ClassificationSource::Override && entry.tag.is_none();
+        let column = entry.column.clone();
+
+        for flow in self.flows.flows_tagging(&column) {
+            if is_marked_harmless && flow.target.column == ALL_COLUMNS {
+                continue;
+            }
+            if entry.tag.is_none() {
+                entry.tag = flow.tags.first().cloned();
+                entry.reason = format!("filled from {}", flow.source_name());
+                entry.confidence_percent = 100;
+                entry.source = ClassificationSource::Detected;
+            }
+
+            let other_tags = flow.tags.iter().filter(|tag| Some(*tag) != entry.tag.as_ref());
+            entry.other_tags.extend(other_tags.cloned());
+            // The copy can be under any key of a document.
+            entry.keys = Default::default();
+        }
+        entry
+    }
+
     /// Returns each column's sensitivity, and whether outsiders write it. As at an edge, an override
     /// that only marks a column leaves its detected sensitivity in effect.
     #[must_use]
@@ -55,6 +91,8 @@ impl ClassifiedColumns {
             let detected = place.ok().and_then(|place| self.detected.get(place)).cloned();
             (detected.unwrap_or(ColumnClassification { tag: None, ..entry }), untrusted)
         };
-        self.effective_classifications().into_iter().map(split).collect()
+
+        let own = self.effective_classifications().into_iter().map(split);
+        own.map(|(entry, untrusted)| (self.add_inherited_tags(entry), untrusted)).collect()
     }
 }

@@ -5,7 +5,7 @@
 
 pub mod slack;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -108,8 +108,8 @@ pub struct ChannelCursor {
 pub struct NotificationState {
     /// The channels.
     pub channels: PersistentMap<ChannelName, ChannelCursor>,
-    /// The edges that are known to be silent.
-    pub silent_edges: BTreeSet<EdgeId>,
+    /// The edges that are known to be silent, with the time at which that was noticed.
+    pub silent_edges: BTreeMap<EdgeId, Timestamp>,
     /// The time of each edge's latest logged gap, by the edge's clock.
     pub gaps: PersistentMap<EdgeId, Timestamp>,
     /// The Slack account of each user who has linked one.

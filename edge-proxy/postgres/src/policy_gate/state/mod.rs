@@ -146,6 +146,7 @@ impl DatabaseState {
             owners: _,
             databases: _,
             classifications: _,
+            flows: _,
             policies: _,
             token_keys: _,
             revoked_tokens: _,

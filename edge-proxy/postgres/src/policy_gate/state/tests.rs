@@ -63,6 +63,7 @@ fn decision(text: &str) -> Arc<PostgresDecision> {
             may_sync_at_commit: false,
             is_measured: false,
             disclosure: None,
+            flows: None,
         },
     })
 }

@@ -2,6 +2,7 @@
 
 use writ_edge_postgres::policy_gate::sensitivity::KnownColumns;
 use writ_edge_testkit::gates::*;
+use writ_model::flow::describe_flows;
 use writ_model::{Catalog, Verdict};
 use writ_postgres::decision::sensitive_columns;
 
@@ -134,7 +135,7 @@ fn schema_rename_that_would_unmask_columns_is_refused() {
 }
 
 #[test]
-fn rename_that_would_gain_or_lose_a_classification_override_is_refused() {
+fn rename_carries_a_manual_tag_and_cannot_take_a_harmless_name() {
     let before = state();
     let override_of = |relation: &str, tag: Option<&str>| ColumnClassification {
         source: ClassificationSource::Override,
@@ -153,11 +154,20 @@ fn rename_that_would_gain_or_lose_a_classification_override_is_refused() {
             KnownColumns::new(overrides, &found),
         );
         let mut dana = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
-        refusal(&mut dana, &format!("ALTER TABLE customers RENAME TO {name}"))
+        let text = format!("ALTER TABLE customers RENAME TO {name}");
+        let decision = dana.decide(text.as_bytes(), NOW);
+        let flows = decision.flows.as_deref().expect("the rename moves `ssn`");
+        (refusal(&mut dana, &text), describe_flows(&flows.unpublished))
     };
-    assert!(to(&[override_of("test_numbers", None)], "test_numbers").contains("as harmless"));
-    assert!(to(&[override_of("customers", Some("pii.tax"))], "people").contains("--ahead"));
-    assert_eq!(to(&[override_of("test_numbers", None)], "people"), "hold", "control");
+
+    let (verdict, _) = to(&[override_of("test_numbers", None)], "test_numbers");
+    assert!(verdict.contains("test_numbers.ssn is known as harmless"), "{verdict}");
+
+    let (_, published) = to(&[override_of("customers", Some("pii.tax"))], "people");
+    assert!(published.contains("pii.tax) into people.ssn"), "{published}");
+
+    let (verdict, _) = to(&[override_of("test_numbers", None)], "people");
+    assert_eq!(verdict, "hold", "control");
 }
 
 #[test]

@@ -133,9 +133,13 @@ impl MysqlAcceptor {
         let admitted = login.admit(reserved, identity, name, ENGINE, origin.channel).await?;
         let database = downcast_database::<MysqlDatabase>(&admitted.database)?;
         let application = printable_application_name(request);
-        let (gate, limits) =
+        let (mut gate, limits) =
             self.authorize_client(&database, &admitted.identity, origin, &application)?;
-        login.begin_deployment(&admitted.identity, &admitted.database).await?;
+        if let Some(deployment) =
+            login.begin_deployment(&admitted.identity, &admitted.database).await?
+        {
+            gate.join_deployment(deployment.baseline_columns());
+        }
 
         // Connect with the database account that policy chose, and apply the session's settings.
         let account = gate.account_name().to_owned();

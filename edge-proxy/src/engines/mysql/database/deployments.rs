@@ -49,6 +49,7 @@ impl DeploymentReader for MysqlDatabase {
         let mut snapshot = DatabaseSnapshot::from_objects(
             &tables.catalog.shared,
             tables.sensitive.list(),
+            &tables.known,
             listing.objects(),
         );
 

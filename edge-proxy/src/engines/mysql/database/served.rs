@@ -81,7 +81,8 @@ impl ServedDatabase for MysqlDatabase {
         let Some(server) = view.engine_details.downcast_ref::<ServerDescription>() else { return };
 
         // Tables have no ids, so an override stays with the name.
-        let known = KnownColumns::new(configured, &view.findings);
+        let flows = applied.config.flows_of(&self.database().name);
+        let known = KnownColumns::new(configured, &view.findings).with_flows(flows);
         let state = MysqlDatabaseState::new(
             Arc::clone(&applied.config),
             Arc::clone(&applied.policies),

@@ -540,7 +540,10 @@ impl PostgresAcceptor {
     ) {
         if let UpstreamLink::Own { cancel_key, .. } = link {
             deployment.connections.add(cancel_key.process_id);
-            gate.track_used_columns(Arc::clone(&deployment.used_columns));
+            gate.join_deployment(
+                Arc::clone(&deployment.used_columns),
+                deployment.baseline_columns(),
+            );
         }
     }
 }

@@ -107,7 +107,8 @@ impl ServedDatabase for PostgresDatabase {
 
         // Configured classifications follow their columns through renames.
         let overrides = self.override_bindings.lock().follow_renames(configured, &view.catalog);
-        let mut known_columns = KnownColumns::new(&overrides, &view.findings);
+        let flows = applied.config.flows_of(&self.database().name);
+        let mut known_columns = KnownColumns::new(&overrides, &view.findings).with_flows(flows);
 
         // A renamed table must keep its classification until it is sampled again. Renames are found
         // by comparing with the last catalog in which every table was classified.

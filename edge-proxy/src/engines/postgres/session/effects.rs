@@ -33,6 +33,9 @@ impl PostgresTask {
                 execute_admission_event(self, AdmissionEvent::RequestApproval(ask))
             }
             Effect::DryRun(request) => self.start_dry_run(request),
+            Effect::PublishFlows(publication) => {
+                execute_admission_event(self, AdmissionEvent::PublishFlows(publication))
+            }
             Effect::UseGrant { number, id, digest } => {
                 execute_admission_event(self, AdmissionEvent::UseGrant { number, id, digest })
             }

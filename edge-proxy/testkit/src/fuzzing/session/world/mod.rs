@@ -210,6 +210,7 @@ impl World {
             Effect::Acquire => self.request_connection(),
             Effect::StopAcquiring => self.stop_waiting(),
             Effect::Wake { .. } => unreachable!("there is no rate"),
+            Effect::PublishFlows(_) => unreachable!("the scripted gate finds no flows"),
             Effect::End(_) => self.checks.check_ends_once(),
         }
     }

@@ -1,6 +1,8 @@
 //! The gRPC service for edges and lakes: enrolment, certificates, configuration, and approvals for
 //! held statements.
 
+mod flows;
+
 use std::sync::Arc;
 
 use rustls_pki_types::CertificateDer;
@@ -14,6 +16,7 @@ use writ_model::{ApprovalId, EdgeId, EventSeq, Timestamp};
 use writ_proto::v1;
 use writ_proto::v1::edge_service_server::EdgeService;
 
+use self::flows::FlowPublisher;
 use crate::auth::nodes::CallingNode;
 use crate::convert::{invalid_argument, parse_id, to_status};
 use crate::fleet::edge_connections::EdgeConnections;
@@ -275,6 +278,16 @@ impl EdgeService for EdgeHandler {
         let command = convert::parse_tag_report(request.into_inner())?;
         let epoch = self.submit(name, command).await?.epoch.0;
         Ok(Response::new(v1::ReportClassificationReply { epoch }))
+    }
+
+    async fn publish_flows(
+        &self,
+        request: Request<v1::PublishFlowsRequest>,
+    ) -> Result<Response<v1::PublishFlowsReply>, Status> {
+        let caller = auth::calling_node(&request)?;
+        let publisher = FlowPublisher { leader: &self.leader, fleet: &self.fleet, caller };
+        publisher.publish(request.into_inner()).await?;
+        Ok(Response::new(v1::PublishFlowsReply {}))
     }
 
     /// Handles an edge proxy's request to approve a statement, and returns the approval that covers

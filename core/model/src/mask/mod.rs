@@ -1,5 +1,7 @@
 //! The column masks that apply to a principal.
 
+mod kind;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -8,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::engine::DatabaseEngine;
 use crate::facts::{OpaqueReason, StatementFacts, StatementKind};
 use crate::ids::{ColumnRef, Tag};
-pub use crate::mask_kind::{
+pub use crate::mask::kind::{
     BucketSize, DocumentKeys, HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN, MaskKind, MaskKindError,
     VisiblePart,
 };

@@ -1,0 +1,19 @@
+//! Makes tags follow data (E12).
+//!
+//! An engine walks a statement's SQL, and tells a [`FlowTrace`] which values it stores where. The trace compares that with
+//! the recorded flows. A flow into a new column is published to all edges before the statement runs. A flow into an
+//! existing column that lacks the tag is an *exposure*, and waits for a person's decision.
+
+mod known;
+mod rows;
+mod scope;
+mod session;
+mod settle;
+mod trace;
+
+pub(crate) use known::KnownFlows;
+pub use rows::{Row, RowColumn, Sources};
+pub use scope::Scope;
+pub use session::{ColumnBaseline, SessionFlowState};
+pub use settle::{StatementFlows, hold_exposures};
+pub use trace::{FlowContext, FlowTrace, TableName, ValueForm};

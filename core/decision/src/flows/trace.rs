@@ -1,0 +1,578 @@
+//! Collects what one query string stores where, and follows the tables that it creates, changes and drops.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use writ_model::facts::TEMPORARY_SCHEMA;
+use writ_model::flow::{ALL_COLUMNS, is_inherited_tag, is_same_column_name};
+use writ_model::{
+    Catalog, Column, ColumnMasks, ColumnRef, MaskKind, Relation, RelationKind, StatementFacts, Tag,
+};
+
+use super::rows::{Row, Sources};
+use super::session::SessionFlowState;
+use crate::SensitiveColumns;
+use crate::sensitivity::{KnownColumns, column_ref, has_own_rows};
+
+/// The name of a table. A temporary table, or a set of variables, is in the schema [`TEMPORARY_SCHEMA`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TableName {
+    /// The schema's exact name.
+    pub schema: String,
+    /// The table's exact name.
+    pub name: String,
+}
+
+impl TableName {
+    /// Returns the name of a table.
+    #[must_use]
+    pub fn new(schema: &str, name: &str) -> Self {
+        Self { schema: schema.to_owned(), name: name.to_owned() }
+    }
+
+    /// Returns the name of a temporary table.
+    #[must_use]
+    pub fn temporary(name: &str) -> Self {
+        Self::new(TEMPORARY_SCHEMA, name)
+    }
+
+    /// Returns true for a temporary table.
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        self.schema == TEMPORARY_SCHEMA
+    }
+
+    fn column(&self, name: &str) -> ColumnRef {
+        ColumnRef {
+            schema: self.schema.clone(),
+            relation: self.name.clone(),
+            column: name.to_owned(),
+        }
+    }
+}
+
+/// The form in which a statement gets the values of a masked column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ValueForm {
+    /// It gets the principal's masks.
+    Masked,
+    /// It gets the real values, as a rename or stored code does.
+    Real,
+}
+
+/// The inputs of a trace besides the SQL.
+#[derive(Debug, Clone, Copy)]
+pub struct FlowContext<'a> {
+    /// The facts of the query string.
+    pub facts: &'a StatementFacts,
+    /// The catalog that the statement sees.
+    pub catalog: &'a Catalog,
+    /// The committed catalog. A column that it lacks was created by the session's transaction.
+    pub committed: &'a Catalog,
+    /// The sensitive columns in `catalog`.
+    pub sensitive: &'a SensitiveColumns,
+    /// The overrides and the recorded flows.
+    pub known: &'a KnownColumns,
+    /// The masks that are applied to the statement.
+    pub masks: &'a ColumnMasks,
+    /// The state of the session.
+    pub session: &'a SessionFlowState,
+}
+
+impl FlowContext<'_> {
+    /// Returns true if a value of the statement can have a sensitive source.
+    #[must_use]
+    pub fn may_read_sensitive_data(&self) -> bool {
+        self.session.holds_sensitive_data()
+            || !self.facts.opaque.is_empty()
+            || !self.sources_read_by(self.facts, ValueForm::Masked).is_empty()
+    }
+
+    /// Returns the sensitive columns that a statement with these facts reads.
+    #[must_use]
+    pub fn sources_read_by(&self, facts: &StatementFacts, form: ValueForm) -> Sources {
+        let mut sources = Sources::default();
+        for read in &facts.reads {
+            let Some(relation) = self.catalog.relation_by_oid(read.oid) else { continue };
+            let relatives = self.relations_sharing_rows(relation);
+            for column in &read.columns {
+                sources.add(&self.column_sources(&relatives, column, form));
+            }
+        }
+        sources
+    }
+
+    /// Returns `relation` first, and then its partitions and its parents. A tag on any of them masks the others.
+    pub(super) fn relations_sharing_rows<'r>(
+        &'r self,
+        relation: &'r Relation,
+    ) -> Vec<&'r Relation> {
+        let mut related = self.relation_and_ancestors(relation);
+        let descendants = self.reachable(relation, |it| self.catalog.child_relation_oids(it.oid));
+        related.extend(descendants.into_iter().skip(1));
+        related
+    }
+
+    /// Returns `relation` first, and then the tables that include all of its rows.
+    pub(super) fn relation_and_ancestors<'r>(
+        &'r self,
+        relation: &'r Relation,
+    ) -> Vec<&'r Relation> {
+        self.reachable(relation, |it| &it.parents)
+    }
+
+    fn reachable<'r>(
+        &'r self,
+        start: &'r Relation,
+        neighbors: impl Fn(&'r Relation) -> &'r [u32],
+    ) -> Vec<&'r Relation> {
+        let mut found = vec![start];
+        let mut seen = BTreeSet::from([start.oid]);
+
+        let mut next = 0;
+        while let Some(current) = found.get(next).copied() {
+            let unseen = neighbors(current).iter().filter(|oid| seen.insert(**oid));
+            found.extend(unseen.filter_map(|oid| self.catalog.relation_by_oid(*oid)));
+            next += 1;
+        }
+        found
+    }
+
+    /// Returns true if the statement's principal gets a mask for this column.
+    pub(super) fn is_masked(&self, column: &ColumnRef) -> bool {
+        let masks = self.masks.masks_of_relation(&column.schema, &column.relation);
+        masks.is_some_and(|masks| masks.contains_key(&column.column))
+    }
+
+    /// Returns the tags that a column passes on. `relatives` is the result of [`Self::relations_sharing_rows`].
+    fn column_sources(&self, relatives: &[&Relation], column: &str, form: ValueForm) -> Sources {
+        let mut sources = Sources::default();
+        let Some(named) = relatives.first() else { return sources };
+
+        for relation in relatives {
+            let masks = self.masks.masks_of_relation(&relation.schema, &relation.name);
+            let mask = masks.and_then(|masks| masks.get(column));
+            if form == ValueForm::Masked && mask.is_some_and(|it| !reveals_part_of_value(&it.kind))
+            {
+                continue;
+            }
+
+            let tags = self.sensitive.tags(&column_ref(relation, column));
+            for tag in tags.iter().filter(|tag| is_inherited_tag(tag)) {
+                sources.add_tag(&column_ref(named, column), tag);
+            }
+        }
+        sources
+    }
+
+    /// Returns true if the session's transaction or deployment has created the column.
+    fn is_new_column(&self, table: &Relation, column: &Column) -> bool {
+        let committed = self.committed.relation_by_oid(table.oid);
+        let is_committed =
+            committed.is_some_and(|it| it.columns.iter().any(|old| old.number == column.number));
+        let baseline = self.session.baseline.as_ref();
+        !is_committed || baseline.is_some_and(|baseline| !baseline.contains(table, column))
+    }
+}
+
+/// Returns true if a mask shows something that another principal's mask of the same tag may hide. A pseudonym does not.
+fn reveals_part_of_value(mask: &MaskKind) -> bool {
+    match mask {
+        MaskKind::Redact
+        | MaskKind::Null
+        | MaskKind::Hash { .. }
+        | MaskKind::Token
+        | MaskKind::HarmlessKeys { .. }
+        | MaskKind::SqlText => false,
+        MaskKind::Partial(_)
+        | MaskKind::Bucket(_)
+        | MaskKind::Noise { .. }
+        | MaskKind::Shift { .. }
+        | MaskKind::Json { .. } => true,
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct ShapeColumn {
+    name: String,
+    /// True if the query string has created the column, so that the catalog does not describe it.
+    is_created: bool,
+    /// True if the server computes the column from others, and the catalog does not say so.
+    is_computed: bool,
+}
+
+impl ShapeColumn {
+    fn new(name: &str, is_created: bool) -> Self {
+        Self { name: name.to_owned(), is_created, is_computed: false }
+    }
+}
+
+/// The columns of a table that the catalog lacks, or that the query string has changed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct TableShape {
+    columns: Vec<ShapeColumn>,
+    /// True if the table has exactly these columns, in this order.
+    is_exact: bool,
+}
+
+impl TableShape {
+    /// Takes the columns of a later table of the same name. A rollback can bring the earlier one back, so positions are no
+    /// longer certain if the two differ.
+    pub(super) fn merge_later(&mut self, later: &Self) {
+        if self == later {
+            return;
+        }
+
+        self.is_exact = false;
+        for column in &later.columns {
+            match self.columns.iter_mut().find(|it| it.name == column.name) {
+                Some(own) => own.is_computed |= column.is_computed,
+                None => self.columns.push(column.clone()),
+            }
+        }
+    }
+
+    fn position_of(&self, name: &str) -> Option<usize> {
+        let exact = self.columns.iter().position(|it| it.name == name);
+        exact.or_else(|| self.columns.iter().position(|it| is_same_column_name(&it.name, name)))
+    }
+}
+
+/// The sensitive values that a query string stores in one column.
+#[derive(Debug)]
+pub(super) struct StoredValues {
+    pub(super) sources: Sources,
+    /// True if the column was created by this statement, transaction or deployment.
+    pub(super) is_new: bool,
+}
+
+/// The stores and the changes of tables in one query string, which an engine reports in order.
+#[derive(Debug)]
+pub struct FlowTrace<'a> {
+    /// The inputs.
+    pub context: FlowContext<'a>,
+    pub(super) stored: BTreeMap<ColumnRef, StoredValues>,
+    /// The tables that the query string has changed. A dropped one has `None`.
+    pub(super) changed: BTreeMap<TableName, Option<TableShape>>,
+    /// True if the query string renames a table or a column.
+    pub(super) has_renames: bool,
+    /// The columns of the views that the query string writes through.
+    written_views: BTreeMap<TableName, Row>,
+}
+
+impl<'a> FlowTrace<'a> {
+    /// Starts the trace of a query string.
+    #[must_use]
+    pub fn new(context: FlowContext<'a>) -> Self {
+        Self {
+            context,
+            stored: BTreeMap::new(),
+            changed: BTreeMap::new(),
+            has_renames: false,
+            written_views: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the sources of a value whose origin is unknown: all that the statement reads.
+    #[must_use]
+    pub fn unknown_sources(&self) -> Sources {
+        let mut sources = self.context.sources_read_by(self.context.facts, ValueForm::Masked);
+        sources.add(&self.context.session.all_sources());
+        sources
+    }
+
+    /// Returns `Some(true)` if the query string has created or changed the table, and `Some(false)` if it has dropped it.
+    #[must_use]
+    pub fn exists_after_changes(&self, table: &TableName) -> Option<bool> {
+        self.changed.get(table).map(Option::is_some)
+    }
+
+    fn shape_of(&self, table: &TableName) -> TableShape {
+        if let Some(changed) = self.changed.get(table) {
+            return changed.clone().unwrap_or_default();
+        }
+        if table.is_temporary() {
+            return self.context.session.retained.shapes.get(table).cloned().unwrap_or_default();
+        }
+
+        let Some(relation) = self.context.catalog.relation(&table.schema, &table.name) else {
+            return TableShape::default();
+        };
+        let column = |it: &Column| ShapeColumn::new(&it.name, false);
+        TableShape { columns: relation.columns.iter().map(column).collect(), is_exact: true }
+    }
+
+    /// Returns the columns of a table, each with its own tags and with those of the values that were stored in it.
+    #[must_use]
+    pub fn table_row(&self, table: &TableName, form: ValueForm) -> Row {
+        let shape = self.shape_of(table);
+        let relation = self.context.catalog.relation(&table.schema, &table.name);
+        let relatives =
+            relation.map(|it| self.context.relations_sharing_rows(it)).unwrap_or_default();
+
+        let mut row = Row { columns: Vec::new(), rest: (!shape.is_exact).then(Sources::default) };
+        for ShapeColumn { name, is_created, .. } in &shape.columns {
+            let holders = if *is_created { &[][..] } else { &relatives };
+            row.push(Some(name.clone()), self.context.column_sources(holders, name, form));
+        }
+
+        for (name, sources) in self.values_stored_in(table) {
+            let column = shape.position_of(name).and_then(|at| row.columns.get_mut(at));
+            match column {
+                _ if name == ALL_COLUMNS => row.merge(&Row::unknown(sources.clone())),
+                Some(column) => column.sources.add(sources),
+                None if shape.is_exact => {}
+                None => row.push(Some(name.to_owned()), sources.clone()),
+            }
+        }
+
+        if shape.columns.iter().any(|it| it.is_computed) {
+            let all = row.all_sources();
+            let columns = row.columns.iter_mut().zip(&shape.columns);
+            columns.filter(|(_, it)| it.is_computed).for_each(|(it, _)| it.sources.add(&all));
+        }
+        row
+    }
+
+    /// Returns what the session and the query string have stored in a table, by column. [`ALL_COLUMNS`] comes last.
+    fn values_stored_in(&self, table: &TableName) -> Vec<(&str, &Sources)> {
+        let session = self.context.session;
+        let first = table.column("");
+        let earlier = session.retained.sources.range(&first..);
+        let own = self.stored.range(&first..).map(|(column, stored)| (column, &stored.sources));
+
+        let is_in_table = |(column, _): &(&ColumnRef, &Sources)| {
+            column.schema == table.schema && column.relation == table.name
+        };
+        let stored = earlier.take_while(is_in_table).chain(own.take_while(is_in_table));
+        let mut values: Vec<_> =
+            stored.map(|(name, sources)| (name.column.as_str(), sources)).collect();
+        if table.is_temporary() {
+            values.push((ALL_COLUMNS, &session.merged_sources));
+        }
+
+        values.sort_by_key(|(name, _)| *name == ALL_COLUMNS);
+        values
+    }
+
+    /// Records that values with these sources are stored in a column, or in any column if its name is not known.
+    pub fn store(&mut self, table: &TableName, column: Option<&str>, sources: &Sources) {
+        if sources.is_empty() {
+            return;
+        }
+
+        let catalog = self.context.catalog;
+        let relation = catalog.relation(&table.schema, &table.name);
+        if !self.changed.contains_key(table)
+            && relation.is_some_and(|it| it.kind == RelationKind::View)
+        {
+            return self.store_through_view(table, column, sources);
+        }
+
+        let shape = self.shape_of(table);
+        let is_new = |column: &ShapeColumn| {
+            let existing = relation.and_then(|table| Some((table, table.column(&column.name)?)));
+            column.is_created
+                || existing.is_none_or(|(table, column)| self.context.is_new_column(table, column))
+        };
+        // A name that the table lacks, or that stands for all columns, must not tag an existing table without a decision.
+        let is_table_new = shape.columns.iter().all(is_new);
+
+        let mut filled: Vec<(&str, bool)> = Vec::new();
+        match column {
+            None if shape.is_exact => {
+                filled.extend(shape.columns.iter().map(|it| (it.name.as_str(), is_new(it))));
+            }
+            None => filled.push((ALL_COLUMNS, is_table_new)),
+            Some(name) => match shape.position_of(name).and_then(|at| shape.columns.get(at)) {
+                Some(found) => filled.push((&found.name, is_new(found))),
+                None => {
+                    filled.push((name, is_table_new || self.context.session.baseline.is_some()))
+                }
+            },
+        }
+
+        for (name, is_new) in filled {
+            let is_new = if name == ALL_COLUMNS { is_table_new } else { is_new };
+            self.add_stored(table.column(name), sources, is_new);
+        }
+    }
+
+    /// Notes the columns of a table that the statement writes. They are needed if it is a view.
+    pub fn note_written_columns(&mut self, table: &TableName, row: Row) {
+        self.written_views.insert(table.clone(), row);
+    }
+
+    /// Stores in the tables behind a view: in the column of the same name, or else in all that the statement writes.
+    fn store_through_view(&mut self, view: &TableName, column: Option<&str>, sources: &Sources) {
+        let FlowContext { facts, catalog, sensitive, .. } = self.context;
+        let shown = column.and_then(|name| self.written_views.get(view)?.sources_named(name));
+
+        for write in &facts.writes {
+            if !catalog.relation_by_oid(write.oid).is_some_and(|it| has_own_rows(it.kind)) {
+                continue;
+            }
+
+            // A view can swap names, so the tags of a namesake count only if the view's column shows it.
+            let table = TableName::new(&write.schema, &write.name);
+            let namesake = column.and_then(|name| write.columns.get(name)).filter(|name| {
+                let namesake = table.column(name);
+                let is_shown = shown.iter().flat_map(Sources::iter).any(|(it, _)| *it == namesake);
+                is_shown || !sensitive.tags(&namesake).iter().any(is_inherited_tag)
+            });
+
+            for written in write.columns.iter().filter(|it| namesake.is_none_or(|only| only == *it))
+            {
+                self.store(&table, Some(written), sources);
+            }
+        }
+    }
+
+    fn add_stored(&mut self, target: ColumnRef, sources: &Sources, is_new: bool) {
+        let stored = self
+            .stored
+            .entry(target)
+            .or_insert(StoredValues { sources: Sources::default(), is_new });
+        stored.sources.add(sources);
+        stored.is_new &= is_new;
+    }
+
+    /// Stores `values` by position in the columns that `targets` names. Returns the inserted row.
+    pub fn insert(&mut self, table: &TableName, targets: &Row, values: &Row) -> Row {
+        let mut inserted = Row::default();
+        if targets.rest.is_some() {
+            inserted.rest = Some(values.all_sources());
+        } else {
+            for (position, target) in targets.columns.iter().filter(|it| !it.is_hidden).enumerate()
+            {
+                inserted.push(target.name.clone(), values.sources_at(position));
+            }
+        }
+
+        self.store_row(table, &inserted);
+        inserted
+    }
+
+    /// Stores each column of `row` in the column of the same name.
+    pub fn store_row(&mut self, table: &TableName, row: &Row) {
+        for column in row.columns.iter().filter(|it| it.name.is_some()) {
+            self.store(table, column.name.as_deref(), &column.sources);
+        }
+        self.store(table, None, &row.unnamed_sources());
+    }
+
+    /// Records a new table with the columns and the values of `row`. If the name `is_taken`, the statement will fail or do
+    /// nothing, unless the catalog is behind. The existing table then counts as written.
+    pub fn create_table(&mut self, table: &TableName, row: &Row, is_taken: bool) {
+        if !is_taken {
+            let names = row.columns.iter().filter_map(|column| column.name.as_deref());
+            let columns: Vec<_> = names.map(|name| ShapeColumn::new(name, true)).collect();
+            let is_exact = row.rest.is_none() && columns.len() == row.columns.len();
+            self.changed.insert(table.clone(), Some(TableShape { columns, is_exact }));
+        }
+        self.store_row(table, row);
+    }
+
+    /// Records that a table is dropped.
+    pub fn drop_table(&mut self, table: &TableName) {
+        self.changed.insert(table.clone(), None);
+    }
+
+    /// Records that a table gets the name `new`. See [`Self::create_table`] for `is_taken`.
+    pub fn rename_table(&mut self, old: &TableName, new: &TableName, is_taken: bool) {
+        let row = self.table_row(old, ValueForm::Real);
+        self.has_renames = true;
+        self.drop_table(old);
+        self.create_table(new, &row, is_taken);
+    }
+
+    /// Records a new column at the end of a table, unless the table has it already.
+    pub fn add_column(&mut self, table: &TableName, name: &str) {
+        self.change_shape(table, |shape| {
+            if shape.position_of(name).is_none() {
+                shape.columns.push(ShapeColumn::new(name, true));
+            }
+        });
+    }
+
+    /// Records that the server computes a column which the query string has created from the table's other columns.
+    pub fn note_computed_column(&mut self, table: &TableName, name: &str) {
+        let Some(Some(shape)) = self.changed.get_mut(table) else { return };
+        if let Some(column) = shape.position_of(name).and_then(|at| shape.columns.get_mut(at)) {
+            column.is_computed = true;
+        }
+    }
+
+    /// Records that a column keeps its values but loses the expression that it had its tags from.
+    pub fn drop_expression(&mut self, table: &TableName, name: &str) {
+        let sources = self.table_row(table, ValueForm::Real).sources_named(name);
+        if let Some(sources) = sources.filter(|it| !it.is_empty()) {
+            let is_new = true;
+            self.add_stored(table.column(name), &sources, is_new);
+        }
+    }
+
+    /// Records that a column is dropped.
+    pub fn drop_column(&mut self, table: &TableName, name: &str) {
+        self.change_shape(table, |shape| {
+            if let Some(position) = shape.position_of(name) {
+                shape.columns.remove(position);
+            }
+        });
+    }
+
+    /// Records that the columns of a table get new names, all at once. Each pair has the old name and the new one.
+    pub fn rename_columns(&mut self, table: &TableName, renames: &[(String, String)]) {
+        let row = self.table_row(table, ValueForm::Real);
+        self.has_renames |= !renames.is_empty();
+
+        self.change_shape(table, |shape| {
+            let positions: Vec<_> = renames.iter().map(|(old, _)| shape.position_of(old)).collect();
+            let is_free = |name: &String| {
+                let holder = shape.columns.iter().position(|it| it.name == *name);
+                holder.is_none() || positions.contains(&holder)
+            };
+            let are_free: Vec<bool> = renames.iter().map(|(_, new)| is_free(new)).collect();
+
+            for ((position, (_, new)), is_free) in positions.into_iter().zip(renames).zip(are_free)
+            {
+                if is_free && let Some(column) = position.and_then(|at| shape.columns.get_mut(at)) {
+                    column.name.clone_from(new);
+                    column.is_created = true;
+                }
+            }
+        });
+
+        for (old, new) in renames {
+            let sources = row.sources_named(old).unwrap_or_else(|| row.unnamed_sources());
+            self.store(table, Some(new), &sources);
+        }
+    }
+
+    /// Records that a partition leaves its parent, and keeps the tags that it had only through the parent.
+    pub fn detach_partition(&mut self, parent: &TableName, partition: &TableName) {
+        let row = self.table_row(partition, ValueForm::Real);
+        for column in &row.columns {
+            let Some(name) = &column.name else { continue };
+            let target = partition.column(name);
+            let own_tags = self.context.sensitive.tags(&target);
+
+            let mut lost = Sources::default();
+            let tags: BTreeSet<&Tag> = column.sources.iter().flat_map(|(_, tags)| tags).collect();
+            for tag in tags.into_iter().filter(|tag| !own_tags.contains(tag)) {
+                lost.add_tag(&parent.column(name), tag);
+            }
+            if !lost.is_empty() {
+                let is_new = true;
+                self.add_stored(target, &lost, is_new);
+            }
+        }
+    }
+
+    fn change_shape(&mut self, table: &TableName, change: impl FnOnce(&mut TableShape)) {
+        let mut shape = self.shape_of(table);
+        change(&mut shape);
+        // The session remembers the shape of a temporary table even if this change fails or is rolled back.
+        shape.is_exact &= !table.is_temporary();
+        self.changed.insert(table.clone(), Some(shape));
+    }
+}

@@ -1,0 +1,176 @@
+//! Follows the DDL that creates, fills or renames tables and columns.
+
+use std::ops::Range;
+
+use writ_decision::flows::{Row, Sources, TableName, ValueForm};
+
+use super::{FlowTracer, inside, starts_query};
+use crate::statements::definition::{
+    column_after, find_new_table_name, read_column_rename, skip_definition_options,
+    skip_existence_test, starts_source_query,
+};
+use crate::syntax::lexer::Tokens;
+use crate::syntax::tokens::ObjectName;
+use crate::syntax::words::is_never_a_name;
+
+/// Returns the name at `at`, unless a word such as KEY or CONSTRAINT is there.
+fn column_name_at(tokens: &Tokens, at: usize) -> Option<String> {
+    if is_never_a_name(tokens.keyword(at)) {
+        return None;
+    }
+    tokens.exact_identifier(at)
+}
+
+impl FlowTracer<'_> {
+    fn exists(&self, table: &TableName) -> bool {
+        let is_in_catalog = self.catalog.table(&table.schema, &table.name).is_some();
+        self.trace.exists_after_changes(table).unwrap_or(is_in_catalog)
+    }
+
+    /// Records CREATE TABLE or ALTER TABLE.
+    pub(super) fn trace_definition(&mut self, tokens: &Tokens) {
+        let name_at = skip_existence_test(tokens, skip_definition_options(tokens) + 1);
+        let Some(name) = tokens.object_name(name_at) else { return };
+
+        if tokens.keyword(0) == "create" {
+            self.trace_create_table(tokens, &name);
+        } else {
+            self.trace_alter_table(tokens, &name);
+        }
+    }
+
+    fn trace_create_table(&mut self, tokens: &Tokens, name: &ObjectName) {
+        let has_option = |word| (1..name.tokens.start).any(|at| tokens.keyword(at) == word);
+        let row = self.trace_table_body(tokens, name.tokens.end..tokens.len());
+
+        let (table, exists) = if has_option("temporary") {
+            (
+                self.temporary_table(name),
+                self.names.temporary_tables.contains(&self.full_name(name)),
+            )
+        } else {
+            let table = self.permanent_table(name);
+            let exists = self.exists(&table);
+            (table, exists)
+        };
+        self.trace.create_table(&table, &row, exists && !has_option("replace"));
+
+        if tokens.is_symbol(name.tokens.end, b'(') && !starts_query(tokens, name.tokens.end) {
+            for item in tokens.split_at_commas(inside(tokens, name.tokens.end)) {
+                self.note_if_computed(tokens, item, &table);
+            }
+        }
+    }
+
+    /// Notes a column whose definition has an expression. On MariaDB, a default can name another column.
+    fn note_if_computed(&mut self, tokens: &Tokens, definition: Range<usize>, table: &TableName) {
+        let Some(name) = column_name_at(tokens, definition.start) else { return };
+        let row = self.trace.table_row(table, ValueForm::Real);
+
+        let expression =
+            tokens.find_keyword(definition.clone(), &["as", "default"])..definition.end;
+        let mut names = expression.filter_map(|at| tokens.identifier(at));
+        if names.any(|it| row.sources_named(it).is_some()) {
+            self.trace.note_computed_column(table, &name);
+        }
+    }
+
+    /// Keeps the tags of a generated column, or of one with a computed default, whose definition changes.
+    fn trace_redefinition(&mut self, table: &TableName, name: &str) {
+        let column = self.catalog.table(&table.schema, &table.name).and_then(|it| it.column(name));
+        if let Some(column) = column.filter(|it| !it.sources.is_empty()) {
+            self.trace.drop_expression(table, &column.name);
+        }
+    }
+
+    /// Returns the columns of a new table. One that LIKE copies gets the tags of its model, whose rows are likely to follow.
+    fn trace_table_body(&mut self, tokens: &Tokens, body: Range<usize>) -> Row {
+        let like_at = body.start + usize::from(tokens.is_symbol(body.start, b'('));
+        if tokens.keyword(like_at) == "like"
+            && let Some(model) = tokens.object_name(like_at + 1)
+        {
+            return self.table_row(&self.resolve_table(&model), ValueForm::Real);
+        }
+
+        let mut query_start =
+            body.clone().find(|at| starts_source_query(tokens, *at)).unwrap_or(body.end);
+        while query_start < body.end && tokens.is_symbol(query_start - 1, b'(') {
+            query_start -= 1;
+        }
+
+        let mut row = Row::default();
+        if query_start > body.start && tokens.is_symbol(body.start, b'(') {
+            for item in tokens.split_at_commas(inside(tokens, body.start)) {
+                if let Some(name) = column_name_at(tokens, item.start) {
+                    row.push(Some(name), Sources::default());
+                }
+            }
+        }
+
+        // The query's columns are matched with the defined ones by name.
+        if query_start < body.end {
+            if !row.columns.is_empty() {
+                row.forget_positions();
+            }
+            row.append(&self.trace_query(tokens, query_start..body.end));
+        }
+        row
+    }
+
+    fn trace_alter_table(&mut self, tokens: &Tokens, name: &ObjectName) {
+        let table = self.resolve_table(name);
+
+        // The server applies all actions to the table as it was.
+        let mut renames = Vec::new();
+        let mut new_name = None;
+        for at in tokens.top_level(name.tokens.end..tokens.len()) {
+            if matches!(tokens.keyword(at), "modify" | "change" | "alter")
+                && let Some(column) = tokens.identifier(column_after(tokens, at))
+            {
+                self.trace_redefinition(&table, column);
+            }
+
+            if let Some(name_at) = find_new_table_name(tokens, at) {
+                new_name = tokens.object_name(name_at);
+            } else if let Some((old, new)) = read_column_rename(tokens, at) {
+                // A column's name has no case.
+                if old.to_lowercase() != new.to_lowercase() {
+                    renames.push((old.to_owned(), new));
+                }
+            } else if tokens.keyword(at) == "drop"
+                && let Some(column) = column_name_at(tokens, column_after(tokens, at))
+            {
+                self.trace.drop_column(&table, &column);
+            } else if tokens.keyword(at) == "add" && table.is_temporary() {
+                let definition = column_after(tokens, at)..tokens.len();
+                if let Some(column) = column_name_at(tokens, definition.start) {
+                    self.trace.add_column(&table, &column);
+                    self.note_if_computed(tokens, definition, &table);
+                }
+            }
+        }
+
+        self.trace.rename_columns(&table, &renames);
+        if let Some(new_name) = new_name {
+            self.rename_table(&table, &new_name);
+        }
+    }
+
+    /// Records `RENAME TABLE old TO new, …`, whose items take effect in order.
+    pub(super) fn trace_rename_tables(&mut self, tokens: &Tokens) {
+        for item in tokens.split_at_commas(skip_existence_test(tokens, 2)..tokens.len()) {
+            let Some(old) = tokens.object_name(item.start) else { continue };
+            let Some(new) = tokens.object_name(old.tokens.end + 1) else { continue };
+            self.rename_table(&self.resolve_table(&old), &new);
+        }
+    }
+
+    fn rename_table(&mut self, old: &TableName, new: &ObjectName) {
+        let new =
+            if old.is_temporary() { self.temporary_table(new) } else { self.permanent_table(new) };
+        if new != *old {
+            let is_taken = self.exists(&new);
+            self.trace.rename_table(old, &new, is_taken);
+        }
+    }
+}

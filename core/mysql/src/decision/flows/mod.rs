@@ -1,0 +1,175 @@
+//! Finds the columns that a statement fills from sensitive columns (E12).
+//!
+//! The pass reads the tokens by recursive descent. It ignores filters, joins, grouping and ordering, which pass on no tag.
+
+mod definitions;
+mod queries;
+mod values;
+mod writes;
+
+use std::ops::Range;
+
+use writ_decision::flows::{
+    FlowContext, FlowTrace, Row, Scope, StatementFlows, TableName, ValueForm,
+};
+use writ_model::StatementKind;
+
+use crate::NameScope;
+use crate::catalog::MysqlCatalog;
+use crate::syntax::lexer::{Tokens, tokenize};
+use crate::syntax::tokens::ObjectName;
+
+/// The most queries that are traced in one statement. Any further one counts as reading all that the statement reads.
+const QUERIES_MAX: usize = 20_000;
+/// The same for the depth of nested queries, expressions and views.
+const DEPTH_MAX: usize = 100;
+
+/// Returns what must happen because of the sensitive data that `sql` stores, or `None` if nothing must.
+pub(crate) fn trace_flows(
+    sql: &[u8],
+    catalog: &MysqlCatalog,
+    names: &NameScope,
+    uses_variables: bool,
+    context: FlowContext<'_>,
+) -> Option<StatementFlows> {
+    use StatementKind as K;
+    let has_kind = |kinds: &[K]| kinds.iter().any(|kind| context.facts.kinds.contains(kind));
+    let sets_insert_id = context.facts.functions.iter().any(|it| it.ends_with(".last_insert_id"));
+    let stores_values = uses_variables || sets_insert_id || has_kind(&[K::Insert, K::Update]);
+    let defines_table = context.facts.ddl.kinds.contains("table");
+    let may_move_data = defines_table || (stores_values && context.may_read_sensitive_data());
+    if !may_move_data {
+        return None;
+    }
+
+    let tokens = tokenize(sql, catalog.version, names.is_latin1).ok()?;
+    let mut tracer = FlowTracer {
+        trace: FlowTrace::new(context),
+        catalog,
+        names,
+        database: names.database.clone().unwrap_or_default(),
+        scope: Scope::default(),
+        ctes: Vec::new(),
+        inserted: None,
+        depth: 0,
+        queries_left: QUERIES_MAX,
+    };
+    tracer.trace_statement(&tokens, 0..tokens.len());
+    tracer.trace.finish()
+}
+
+/// The state of the pass over one statement.
+struct FlowTracer<'a> {
+    trace: FlowTrace<'a>,
+    catalog: &'a MysqlCatalog,
+    names: &'a NameScope,
+    /// The database of names that have none: the session's, or that of the view which is being expanded.
+    database: String,
+    scope: Scope,
+    /// The CTEs in scope, the innermost last.
+    ctes: Vec<(String, Row)>,
+    /// The row that an upsert has tried to insert.
+    inserted: Option<Row>,
+    depth: usize,
+    queries_left: usize,
+}
+
+impl FlowTracer<'_> {
+    fn trace_statement(&mut self, tokens: &Tokens, range: Range<usize>) {
+        let start = range.start;
+        match tokens.keyword(start) {
+            "insert" | "replace" => self.trace_insert(tokens, range),
+            "update" => self.trace_update(tokens, range),
+            "create" | "alter" => self.trace_definition(tokens),
+            "rename" => self.trace_rename_tables(tokens),
+            "set" => self.trace_set(tokens, start + 1..range.end),
+            "with" => {
+                let body_start = self.add_ctes(tokens, range.clone());
+                self.trace_statement(tokens, body_start..range.end);
+            }
+            // MariaDB's ANALYZE runs its statement.
+            "analyze" => {
+                let verb = tokens.find_keyword(range.clone(), &["insert", "replace", "update"]);
+                self.trace_statement(tokens, verb..range.end);
+            }
+            "do" => drop(self.trace_value(tokens, start + 1..range.end)),
+            "explain" | "describe" | "desc" | "drop" | "delete" => {}
+            _ => drop(self.trace_query(tokens, range)),
+        }
+    }
+
+    /// Runs `work` one level deeper, or returns `None` at the limit.
+    fn descend<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        if self.depth >= DEPTH_MAX {
+            return None;
+        }
+        self.depth += 1;
+        let result = work(self);
+        self.depth -= 1;
+        Some(result)
+    }
+
+    /// Returns the schema and the name of a table, in the form in which the server compares them.
+    fn full_name(&self, name: &ObjectName) -> (String, String) {
+        let schema = name.schema.as_deref().unwrap_or(&self.database);
+        (self.catalog.normalize_name(schema), self.catalog.normalize_name(&name.name))
+    }
+
+    fn temporary_table(&self, name: &ObjectName) -> TableName {
+        let (schema, name) = self.full_name(name);
+        TableName::temporary(&format!("{schema}.{name}"))
+    }
+
+    fn permanent_table(&self, name: &ObjectName) -> TableName {
+        let (schema, name) = self.full_name(name);
+        match self.catalog.table(&schema, &name) {
+            Some(table) => TableName::new(&table.schema, &table.name),
+            None => TableName::new(&schema, &name),
+        }
+    }
+
+    /// Returns the table that a name refers to. A temporary table hides another.
+    fn resolve_table(&self, name: &ObjectName) -> TableName {
+        match self.names.temporary_tables.contains(&self.full_name(name)) {
+            true => self.temporary_table(name),
+            false => self.permanent_table(name),
+        }
+    }
+
+    /// Returns the columns of a table. The invisible ones are marked.
+    fn table_row(&self, table: &TableName, form: ValueForm) -> Row {
+        let mut row = self.trace.table_row(table, form);
+        let Some(described) = self.catalog.table(&table.schema, &table.name) else { return row };
+
+        for column in &mut row.columns {
+            let own = column.name.as_deref().and_then(|name| described.column(name));
+            column.is_hidden = own.is_some_and(|it| it.is_invisible);
+        }
+        row
+    }
+}
+
+/// Returns the tokens inside the parentheses that open at `at`.
+fn inside(tokens: &Tokens, at: usize) -> Range<usize> {
+    at + 1..tokens.skip_group(at) - 1
+}
+
+/// Returns the names in the parentheses that open at `at`, without their qualifiers.
+fn name_list(tokens: &Tokens, at: usize) -> Vec<String> {
+    let items = tokens.split_at_commas(inside(tokens, at));
+    items
+        .into_iter()
+        .filter_map(|it| tokens.exact_identifier(tokens.skip_qualifiers(it.start)))
+        .collect()
+}
+
+/// Returns true if a query starts at `at`, perhaps in parentheses.
+fn starts_query(tokens: &Tokens, at: usize) -> bool {
+    let first = (at..tokens.len()).find(|at| !tokens.is_symbol(*at, b'(')).unwrap_or(at);
+    match tokens.keyword(first) {
+        "select" | "with" | "table" => true,
+        // `VALUES(column)` is a function.
+        "values" => tokens.keyword(first + 1) == "row" || tokens.identifier(first + 2).is_none(),
+        _ => false,
+    }
+}

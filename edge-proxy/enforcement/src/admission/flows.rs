@@ -1,0 +1,194 @@
+//! Keeps a statement that copies sensitive data waiting until every edge masks its targets (E12).
+
+use std::sync::Arc;
+
+use writ_model::flow::ColumnFlow;
+use writ_model::{DurationMs, PrincipalKind};
+
+use super::attempt::{AdmissionAttempt, Outcome};
+use super::engine::{AdmissionEvent, Engine, HoldPlan};
+use super::hold::{HeldStatement, HoldStage};
+use super::{Admission, messages};
+use crate::approval::ApprovalPurpose;
+use crate::decision::EngineDecision;
+use crate::diagnostic::DiagnosticMessage;
+
+/// The time for which the request about an exposure stays open if its statement cannot wait. A job that fails at night is
+/// decided the next day.
+const UNATTENDED_REQUEST_LIFETIME: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+
+/// A request to the control plane to publish flows of sensitive data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FlowPublication {
+    /// The number to answer with. It is not that of a statement.
+    pub number: u64,
+    /// The flows.
+    pub flows: Vec<ColumnFlow>,
+    /// True if an approver has decided the flows, so that they must be recorded already.
+    pub are_decided: bool,
+}
+
+/// The publications of a session.
+#[derive(Debug, Default)]
+pub(super) struct Publications {
+    count: u64,
+    current: Option<TagWait>,
+}
+
+/// The publication that the current statement has asked for.
+#[derive(Debug)]
+pub(super) struct TagWait {
+    publication: Arc<FlowPublication>,
+    /// `None` until the control plane has answered.
+    result: Option<Result<(), DiagnosticMessage>>,
+}
+
+/// Whether a statement's targets are masked on every edge.
+pub(super) enum TagProgress {
+    Ready,
+    Waiting,
+    Failed(DiagnosticMessage),
+}
+
+impl<D> Admission<D> {
+    pub(super) fn tag_wait(&self) -> Option<&TagWait> {
+        self.publications.as_ref()?.current.as_ref()
+    }
+
+    fn tag_wait_mut(&mut self) -> Option<&mut TagWait> {
+        self.publications.as_mut()?.current.as_mut()
+    }
+
+    pub(super) fn forget_tag_wait(&mut self) {
+        if let Some(publications) = &mut self.publications {
+            publications.current = None;
+        }
+    }
+
+    /// Returns true if a statement waits for edges to apply new tags.
+    #[must_use]
+    pub fn waits_for_tags(&self) -> bool {
+        self.tag_wait().is_some_and(|wait| wait.result.is_none())
+    }
+
+    /// Delivers the answer to the publication `number`.
+    pub(super) fn end_tag_wait(&mut self, number: u64, result: Result<(), String>) {
+        if let Some(wait) = self.tag_wait_mut().filter(|it| it.publication.number == number) {
+            let flows = &wait.publication.flows;
+            let result = result.map_err(|reason| messages::tags_unconfirmed_error(flows, &reason));
+            wait.result.get_or_insert(result);
+        }
+    }
+
+    /// Ends the wait for tags because the client cancelled it. The next attempt refuses the statement.
+    pub(super) fn cancel_tag_wait(&mut self) {
+        if let Some(wait) = self.tag_wait_mut() {
+            wait.result.get_or_insert_with(|| Err(messages::cancelled_before_tags_error()));
+        }
+    }
+}
+
+impl<E: Engine> AdmissionAttempt<'_, E> {
+    /// Publishes the flows that the statement needs, unless they are published already.
+    #[inline]
+    pub(super) fn publish_own_flows(&mut self) -> TagProgress {
+        let decision = self.decision;
+        let are_decided = false;
+        match &decision.flows {
+            None => TagProgress::Ready,
+            Some(flows) => self.publish_flows(&flows.unpublished, are_decided),
+        }
+    }
+
+    #[cold]
+    fn publish_flows(&mut self, flows: &[ColumnFlow], are_decided: bool) -> TagProgress {
+        if flows.is_empty() {
+            return TagProgress::Ready;
+        }
+
+        let admission = &mut self.engine.context().enforcer.admission;
+        if let Some(TagWait { publication, result }) = admission.tag_wait() {
+            // Tags can arrive before the answer does, so the statement may need fewer flows by now.
+            let is_included =
+                |flow| publication.flows.iter().any(|it: &ColumnFlow| it.covers(flow));
+            match result {
+                None => return TagProgress::Waiting,
+                Some(Err(error)) => return TagProgress::Failed(error.clone()),
+                Some(Ok(())) if flows.iter().all(is_included) => return TagProgress::Ready,
+                Some(Ok(())) => {}
+            }
+        }
+
+        let publications = admission.publications.get_or_insert_default();
+        publications.count += 1;
+        let number = publications.count;
+        let publication = Arc::new(FlowPublication { number, flows: flows.to_vec(), are_decided });
+        publications.current =
+            Some(TagWait { publication: Arc::clone(&publication), result: None });
+        self.engine.emit(AdmissionEvent::PublishFlows(publication));
+        TagProgress::Waiting
+    }
+
+    /// Adapts the plan of a hold to an exposure. No template or script covers one, and a service does not wait for it.
+    pub(super) fn adapt_plan_to_exposure(&mut self, plan: &mut HoldPlan) {
+        let enforcer = self.engine.context().enforcer;
+        let is_service = enforcer.recorder.profile().principal.kind() == PrincipalKind::Service;
+        let is_unattended = is_service && !enforcer.admission.is_deployment();
+
+        if is_unattended
+            || plan.purpose == ApprovalPurpose::Retry
+            || enforcer.admission.runs_script()
+        {
+            plan.purpose = ApprovalPurpose::Retry;
+            plan.expires_after = Some(UNATTENDED_REQUEST_LIFETIME);
+        } else {
+            plan.purpose = ApprovalPurpose::Waits;
+        }
+    }
+
+    /// Starts over with a statement whose exposures are decided, or have become others. Returns `None` while the request of
+    /// `held` is still what the statement waits for.
+    pub(super) fn leave_exposure_hold(
+        &mut self,
+        held: &HeldStatement<E::Decision>,
+    ) -> Option<Outcome<E>> {
+        let asked = held.decision.exposures();
+        if asked.is_empty() || matches!(held.stage, HoldStage::Ended(_) | HoldStage::Left) {
+            return None;
+        }
+
+        if self.decision.exposures() == asked {
+            if held.stage != HoldStage::Granted {
+                return None;
+            }
+
+            // The decision arrives before the configuration that has its effect.
+            let are_decided = true;
+            let error = match self.publish_flows(asked, are_decided) {
+                TagProgress::Waiting => return None,
+                TagProgress::Failed(error) => error,
+                TagProgress::Ready => messages::tags_unconfirmed_error(
+                    asked,
+                    "this edge has not received the decision yet",
+                ),
+            };
+            return Some(self.record_and_refuse(held.number, held.id(), error));
+        }
+
+        let reason = "the columns of the copy were classified in the meantime";
+        self.engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
+        Some(self.apply_verdict_and_budgets())
+    }
+
+    /// Returns true if the statement's own new tags explain a change of its basis. Everything else about it must be the same.
+    pub(super) fn is_basis_changed_by_own_tags(
+        &mut self,
+        held: &HeldStatement<E::Decision>,
+    ) -> bool {
+        held.stage == HoldStage::Granted
+            && self.engine.context().enforcer.admission.tag_wait().is_some()
+            && held.decision.facts == self.decision.facts
+            && held.decision.policy.verdict == self.decision.policy.verdict
+            && held.decision.forwarded_text() == self.decision.forwarded_text()
+    }
+}

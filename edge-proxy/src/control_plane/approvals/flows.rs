@@ -1,0 +1,33 @@
+//! Asks the control plane to tag the columns that a statement is about to fill with sensitive data (E12).
+
+use writ_audit::SessionProfile;
+use writ_enforcement::{ApprovalUpdate, FlowPublication};
+use writ_proto::v1;
+
+use super::{ApprovalClient, ApprovalNotifier, call_rpc_with_text_error};
+
+impl ApprovalClient {
+    /// Publishes flows in the background, and tells the session once every edge has them, or why that has failed.
+    pub(crate) fn publish_flows(
+        &self,
+        publication: &FlowPublication,
+        session: &SessionProfile,
+        notifier: ApprovalNotifier,
+    ) {
+        let request = v1::PublishFlowsRequest {
+            database: session.database.to_string(),
+            flows: publication.flows.iter().map(Into::into).collect(),
+            principal: session.principal.to_string(),
+            are_decided: publication.are_decided,
+        };
+
+        let client = self.client();
+        self.runtime.spawn(async move {
+            let result = match client {
+                Ok(mut client) => call_rpc_with_text_error(client.publish_flows(request)).await,
+                Err(reason) => Err(reason),
+            };
+            notifier.notify(ApprovalUpdate::FlowsPublished(result.map(drop)));
+        });
+    }
+}
