@@ -1,0 +1,58 @@
+"""Tags follow data while a deployment runs, and not only at its end (E12)."""
+
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from approvals.helpers import Deployment, approve
+from testkit.dev import until
+
+from .helpers import has_secret
+
+pytestmark = pytest.mark.timeout(240)
+
+
+def start_deployment(shop):
+    """Starts a deployment whose command only waits. Returns it with a session of its own."""
+    wait = 'echo "url $DATABASE_URL end"; exec sleep 900'
+    run = Deployment(shop.dev, "sh", "-c", wait, database=shop.database, options=("--may-drop", "graded.mark"))
+    url = until("the command", lambda: re.search(r"url (\S+) end", run.output()), 60)[1]
+    return run, shop.connect_to(url)
+
+
+def stop(run):
+    run.process.terminate()
+    run.process.wait(90)
+
+
+def test_a_backfill_and_a_rename_keep_a_manual_tag_during_the_deployment(shop):
+    shop.direct("CREATE TABLE graded AS SELECT id, 700000 + id AS mark, 700000 + id AS score FROM staff")
+    assert has_secret(shop.analyst_reads("SELECT * FROM graded")), "control"
+    for column in "mark", "score":
+        shop.dev.writ("databases", "classify", shop.database, f"{shop.schema}.graded.{column}", "--set", "pii.salary", "--ahead", token="ADMIN")
+    until("the tags", lambda: shop.masked_columns("graded") == [1, 2])
+
+    run, session = start_deployment(shop)
+    try:
+        for statement in ("ALTER TABLE graded RENAME COLUMN score TO points", "ALTER TABLE graded ADD wide bigint", "ALTER TABLE graded ADD twice int",
+                          "UPDATE graded SET wide = mark, twice = 2 * id", "ALTER TABLE graded DROP COLUMN mark", "ALTER TABLE graded RENAME TO marked"):
+            session.run(statement).ok()
+            assert not any(has_secret(shop.connect("ANALYST").run(f"SELECT * FROM {table}").rows) for table in ("graded", "marked")), statement
+        assert shop.masked_columns("marked") == [1, 2]
+    finally:
+        stop(run)
+
+
+def test_a_deployment_waits_before_it_fills_an_older_column(shop):
+    table = shop.create_table(5)
+    run, session = start_deployment(shop)
+    try:
+        copy = f"UPDATE {table} SET n = (SELECT max(salary) FROM staff)"
+        with ThreadPoolExecutor(1) as threads:
+            update = threads.submit(session.run, copy)
+            approve(shop.dev, run.request(1), "DBA1")
+            update.result().ok()
+        assert has_secret(shop.direct(f"SELECT * FROM {table}")) and shop.masked_columns(table) == [1]
+    finally:
+        stop(run)
