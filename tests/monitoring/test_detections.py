@@ -55,7 +55,7 @@ def dev(new_dev):
 
 
 def test_ordinary_work_matches_no_built_in_rule(dev):
-    assert sorted(it["name"] for it in as_json(dev, "detections", "list")) == sorted(BUILT_IN) and len(BUILT_IN) == 12
+    assert sorted(it["name"] for it in as_json(dev, "detections", "list")) == sorted(BUILT_IN) and len(BUILT_IN) == 13
     dev.psql("DEVELOPER", "SELECT * FROM customers", "UPDATE products SET stock = stock WHERE id = 1")
     assert dev.psql("DEVELOPER", "SELECT nothing FROM customers", check=False).returncode != 0
     assert Delegation(dev, "read tickets").psql("SELECT subject FROM support_tickets LIMIT 3").returncode == 0
@@ -120,9 +120,10 @@ def test_break_glass(dev):
 def test_a_copy_of_sensitive_data_and_its_new_column(dev):
     dev.psql("ADMIN", "CREATE TEMP TABLE scratch AS SELECT email FROM customers")
     dev.apply_policy(CREATES_TABLES)
-    dev.psql("ADMIN", "CREATE TABLE prices AS SELECT id, price_cents FROM products", "CREATE TABLE notes (note text, owner text REFERENCES customers (email))",
+    dev.psql("ADMIN", "CREATE TABLE prices AS SELECT id, price_cents FROM products",
              "CREATE TABLE leads AS SELECT id, email FROM customers", "INSERT INTO leads VALUES (0, 'new@example.com') RETURNING email",
-             "INSERT INTO notes SELECT ssn FROM customers WHERE id = 1")
+             "BEGIN", "CREATE TABLE notes (note text, owner text REFERENCES customers (email))",
+             "INSERT INTO notes SELECT ssn FROM customers WHERE id = 1", "COMMIT")
     copy = "AS SELECT email FROM customers"
     dev.psql("ADMIN", f"CREATE TEMP TABLE first (); CREATE TABLE second {copy}", f'CREATE TABLE "x.customers" {copy}',
              f"BEGIN; CREATE TABLE kept {copy}; COMMIT; SELECT 1 / 0", f"CREATE TABLE leads {copy}", stop=False, check=False)
