@@ -91,7 +91,7 @@ def test_a_copy_of_salaries_is_masked_and_a_repeated_run_adds_no_event(shop):
     run = ["DROP TABLE IF EXISTS scores", "CREATE TABLE scores AS SELECT id, salary * 2 AS weight FROM staff"]
     shop.run_pipeline(*run)
     assert not has_secret(shop.analyst_reads("SELECT * FROM scores"))
-    assert shop.tag_of("scores.weight") in (TAG, None)
+    until("the listed tag", lambda: shop.tag_of("scores.weight") == TAG, interval=0.2)
 
     events = flow_events(shop.dev)
     shop.run_pipeline(*run)
