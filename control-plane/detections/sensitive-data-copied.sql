@@ -5,7 +5,7 @@
 -- on: outcome
 
 -- A statement read sensitive columns unmasked, and created a table or inserted into one that is less than a day old. Temporary tables are
--- not reported.
+-- not reported, and neither is the work of a schema's declared owner.
 WITH succeeded AS (
     -- A query string can fail after it has committed a part.
     SELECT s.*, f.content::jsonb AS content
@@ -14,7 +14,7 @@ WITH succeeded AS (
 ), latest AS (
     SELECT time, lake_index, statement_id, actor_user, on_behalf_of, environment, database, session_id, relations_written
     FROM succeeded
-    WHERE outcome_index BETWEEN :first_record AND :last_record AND relations_read <> ''
+    WHERE outcome_index BETWEEN :first_record AND :last_record AND relations_read <> '' AND ',' || rules || ',' NOT LIKE '%,schema-owner,%'
 ), defined AS (
     SELECT statement_id, time, environment, database, jsonb_array_elements_text(content -> 'defines') AS name
     FROM succeeded

@@ -150,6 +150,10 @@ pub(crate) fn parse_command(
                 reason,
             })
         }
+        Wire::EndRun(v1::EndRun { id, exit_status }) => {
+            Command::Identity(IdentityCommand::EndRun { id: parse_id("id", &id)?, exit_status })
+        }
+        Wire::ConfirmDerived(wire) => parse_confirmation(wire)?,
         Wire::RevokeToken(v1::RevokeToken { id }) => {
             Command::Identity(IdentityCommand::RevokeToken { id })
         }
@@ -294,6 +298,13 @@ fn parse_column_ref(schema: String, relation: String, column: String) -> Result<
         return Err(invalid_argument("schema, relation and column must not be empty"));
     }
     Ok(ColumnRef { schema, relation, column })
+}
+
+fn parse_confirmation(wire: v1::ConfirmDerived) -> Result<Command, Status> {
+    let v1::ConfirmDerived { database, job, names, kept, reason } = wire;
+    let database = parse_id("database", &database)?;
+    let job = parse_id("job", &job)?;
+    Ok(Command::Databases(DatabaseCommand::ConfirmDerived { database, job, names, kept, reason }))
 }
 
 fn parse_tag_reset(wire: v1::ResetClassification) -> Result<Command, Status> {

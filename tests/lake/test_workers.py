@@ -125,7 +125,7 @@ def test_a_lake_three_workers_and_minio_on_separate_hosts_answer_the_25_question
         end = (datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=1)).strftime("%Y-%m-%dT%H:%M:%S")
         wait_for_lake(dev)
         alone, workers, log = ask_all_questions(dev, end), [], dev.dir / "log/lake.log"
-        assert len(alone) == 25 and sum(map(bool, alone.values())) >= 15, [name for name, rows in alone.items() if not rows]
+        assert len(alone) == 26 and sum(map(bool, alone.values())) >= 15, [name for name, rows in alone.items() if not rows]
         # An empty file system hides the files of the lake and of MinIO.
         hide = ["unshare", "--mount", "sh", "-ec", f'mount -t tmpfs none {dev.dir}; mount -t tmpfs none {dev.work}/objects; exec "$@"', "sh"]
         for number in (1, 2, 3):

@@ -105,6 +105,16 @@ def as_writer(dev, sql):
         return session.rows(sql)
 
 
+def administrator_password(dev):
+    return (dev.dir / "secrets/mariadb.admin.password").read_text().strip()
+
+
+def as_administrator(dev, *statements):
+    """Runs statements with all privileges on the MariaDB of `writ dev --mysql`."""
+    with Connection(re.sub("//.*@", f"//shop_admin:{administrator_password(dev)}@", url_of(dev, "DIRECT"))) as session:
+        return [session.rows(it) for it in statements][-1]
+
+
 def login_error(url, **options):
     """Returns the error of a login, or `None` if it succeeds."""
     try:

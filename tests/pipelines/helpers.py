@@ -2,10 +2,11 @@
 
 import json
 import re
+import subprocess
 import urllib.parse
 
 from mysql.engines import MysqlSession, PostgresSession, Shop
-from mysql.servers import install_mariadb, url_of
+from mysql.servers import administrator_password, as_administrator, install_mariadb, url_of
 from testkit.dev import until
 
 # Every salary, and every value that a test computes from one, is at least this. No other value is.
@@ -118,3 +119,82 @@ class SecondEdge:
         port = self.mysql_port if shop.is_mysql else self.port
         url = re.sub(r"(@[^:/]+):\d+", rf"\1:{port}", shop.url(who))
         return until("the second edge", lambda: shop.connect_to(url), interval=0.1, ignore=(Exception,))
+
+
+DECLARATIONS = """
+access:
+  service:scorer:
+    sees: [pii.salary]
+    owns: [ml]
+  service:marts:
+    masks: {pii.email: %s}
+    owns: [marts, marts_staging]
+  analysts:
+    owns: [scratch]
+"""
+
+
+def declare(dev, text=DECLARATIONS % "hash"):
+    path = dev.work / "writ.yaml"
+    path.write_text(text, encoding="utf-8")
+    applied = dev.writ("apply", "-f", path, "--yes", token="ADMIN")
+
+    # On this MariaDB, the edge may not create accounts.
+    login = "--admin-username", "shop_admin", "--admin-password-variable", "WRIT_CREDENTIAL_ADMIN"
+    dev.writ("databases", "harden", "shop-mysql", "--apply", *login, token="ADMIN", env={"WRIT_CREDENTIAL_ADMIN": administrator_password(dev)})
+    return applied
+
+
+def start_with_owners(dev, *options):
+    """Like `start_with_pipeline`, with the declared services `scorer` and `marts`, and two administrators."""
+    dev.two_administrators = True
+    start_with_pipeline(dev, *options)
+
+    # On MySQL, a schema is a database, on which the main login needs its privileges.
+    grants = [f"GRANT ALL ON {schema}.* TO shop_app@'127.0.0.1' WITH GRANT OPTION" for schema in ("ml", "marts", "scratch")]
+    as_administrator(dev, *grants)
+
+    declare(dev)
+    for service in "scorer", "marts":
+        for name, audience in (f"{service.upper()}_EDGE_TOKEN", "edge/prod"), (f"WRIT_TOKEN_{service.upper()}", "control-plane"):
+            dev.env[name] = dev.writ("token", "issue", f"service:{service}", "--for", audience, token="ADMIN").stdout.strip()
+    return dev
+
+
+def service_session(shop, service):
+    token = urllib.parse.quote(shop.dev.env[f"{service.upper()}_EDGE_TOKEN"])
+    url = re.sub(r"//[^@]*@", f"//{service}:{token}@", shop.url("DEVELOPER"))
+    return until(f"a session of {service}", lambda: shop.connect_to(url), interval=0.2, ignore=(Exception,))
+
+
+class Run:
+    """A run whose program only waits, so that a test can open its sessions."""
+
+    def __init__(self, shop, job, who="SCORER", *options, **variables):
+        self.shop = shop
+        command = [shop.dev.binary, "run", "--job", job, *options, "--", "sh", "-c", 'echo "$WRIT_RUN $PGUSER $PGPASSWORD"; read status; exit $status']
+        environment = {**shop.dev.env, "WRIT_TOKEN": shop.dev.env[f"WRIT_TOKEN_{who}"], **variables}
+        self.process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.id, self.user, self.token = self.process.stdout.readline().split()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.end()
+
+    def end(self, status=0):
+        if self.process.poll() is None:
+            self.process.communicate(f"{status}\n", timeout=60)
+        return self.process.returncode
+
+    def connect(self):
+        return self.shop.connect_to(re.sub(r"//[^@]*@", f"//{self.user}:{self.token}@", self.shop.url("DEVELOPER")))
+
+    def execute(self, *statements):
+        """Runs each statement in a new session, and returns the rows of the last."""
+        for statement in statements:
+            session = self.connect()
+            rows = session.run(statement).ok()
+            session.close()
+        return rows

@@ -56,3 +56,18 @@ def test_a_deployment_waits_before_it_fills_an_older_column(shop):
         assert has_secret(shop.direct(f"SELECT * FROM {table}")) and shop.masked_columns(table) == [1]
     finally:
         stop(run)
+
+
+def test_a_column_that_a_deployments_program_fills_is_masked_until_its_source_is_known(shop):
+    table = shop.create_table(40)
+    run, session = start_deployment(shop)
+    try:
+        salaries = session.run("SELECT id, salary FROM staff").ok()
+        for statement in f"ALTER TABLE {table} ADD f1 int", f"ALTER TABLE {table} ADD odd int":
+            session.run(statement).ok()
+        for key, salary in salaries:
+            session.run(f"UPDATE {table} SET f1 = {salary}, odd = {int(key) % 2} WHERE id = {key}").ok()
+        assert shop.masked_columns(table) == [2, 3]
+    finally:
+        stop(run)
+    until("the deployment's report", lambda: shop.masked_columns(table) == [2], interval=0.3)

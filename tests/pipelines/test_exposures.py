@@ -8,7 +8,7 @@ import pytest
 from approvals.helpers import observe
 from testkit.dev import awaited_request, until
 
-from .helpers import TAG, PipelineShop, flow_events, has_secret, start_with_pipeline
+from .helpers import POLICY, TAG, PipelineShop, flow_events, has_secret, start_with_pipeline
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -19,9 +19,9 @@ def copy_into_existing_table(shop):
     return table, f"UPDATE {table} SET n = (SELECT salary FROM staff WHERE staff.id = {table}.id) WHERE id < 9"
 
 
-def refused_request(shop, sql):
+def refused_request(shop, sql, source="staff.salary"):
     error = shop.pipeline().run(sql).error
-    assert "staff.salary" in error and TAG in error, error
+    assert source in error and TAG in error, error
     return re.search(r"apr-[\w-]+", error).group()
 
 
@@ -107,8 +107,8 @@ def test_a_service_in_observe_mode_copies_and_raises_an_alert(new_dev):
     shop.close()
 
 
-def assert_held_and_deny(shop, sql):
-    shop.dev.writ("approvals", "deny", refused_request(shop, sql), "--reason", "no", token="DBA1")
+def assert_held_and_deny(shop, sql, source="staff.salary"):
+    shop.dev.writ("approvals", "deny", refused_request(shop, sql, source), "--reason", "no", token="DBA1")
 
 
 def test_a_column_name_that_the_table_lacks_masks_nothing(shop):
@@ -131,4 +131,34 @@ def test_the_tag_of_a_partition_or_of_a_namesake_does_not_cover_another_column(d
     assert_held_and_deny(shop, "INSERT INTO parts SELECT id, salary FROM staff WHERE id >= 10")
     assert_held_and_deny(shop, "INSERT INTO swapped (a, b) SELECT salary, id FROM staff")
     shop.run_pipeline("INSERT INTO same (a, b) SELECT salary, id FROM staff")
+    shop.close()
+
+
+def test_a_new_partition_does_not_mask_the_column_of_its_parent(dev):
+    shop = PipelineShop(dev, "postgresql")
+    shop.direct("CREATE TABLE months (id int, a int) PARTITION BY RANGE (id)", "CREATE TABLE month_0 PARTITION OF months DEFAULT", "INSERT INTO months VALUES (99, 1)")
+    shop.analyst_reads("SELECT * FROM months")
+    shop.run_pipeline("CREATE TABLE month_2 AS SELECT id, salary AS a FROM staff WHERE id BETWEEN 10 AND 19")
+
+    assert_held_and_deny(shop, "ALTER TABLE months ATTACH PARTITION month_2 FOR VALUES FROM (10) TO (20)", "month_2.a")
+    assert_held_and_deny(shop, "CREATE TABLE month_1 PARTITION OF months FOR VALUES FROM (0) TO (10); INSERT INTO month_1 SELECT id, salary FROM staff WHERE id < 10")
+    assert shop.masked_columns("months") == []
+    shop.close()
+
+
+def test_writes_inside_functions_and_procedures_are_followed(dev):
+    shop = PipelineShop(dev, "postgresql")
+    shop.direct("CREATE TABLE board (id int, n int)",
+                "CREATE FUNCTION publish(value int) RETURNS void LANGUAGE sql AS 'INSERT INTO board VALUES (1, value)'",
+                "CREATE PROCEDURE refill() LANGUAGE plpgsql AS 'BEGIN INSERT INTO board SELECT id, salary FROM staff; END'",
+                "CREATE FUNCTION nightly() RETURNS void LANGUAGE plpgsql AS 'BEGIN CALL refill(); END'",
+                "CREATE FUNCTION rebuild() RETURNS void LANGUAGE plpgsql AS 'BEGIN CREATE TABLE rebuilt AS SELECT id, salary AS a FROM staff; END'",
+                "CREATE TABLE last_created AS SELECT 1 AS id")
+    shop.analyst_reads("SELECT * FROM last_created")
+    dev.apply_policy(POLICY + '@id("calls") permit (principal == Service::"etl", action in [Action::"Call", Action::"RunOpaque"], resource);')
+
+    for call in "SELECT publish(salary) FROM staff", "SELECT count(publish(salary)::text) FROM staff", "CALL refill()", "SELECT nightly()":
+        assert_held_and_deny(shop, call)
+    shop.run_pipeline("SELECT publish(floor) FROM staff", "SELECT rebuild()")
+    assert shop.masked_columns("board") == [] and shop.masked_columns("rebuilt") == [1]
     shop.close()

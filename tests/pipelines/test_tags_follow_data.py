@@ -37,6 +37,8 @@ POSTGRESQL = [
      "ALTER TABLE {u} ALTER b DROP EXPRESSION", "CREATE TABLE {t} AS SELECT id, b FROM {u}"),
     ([1], "CREATE TEMP TABLE {u} AS SELECT id, salary AS a FROM staff", "BEGIN", "DROP TABLE {u}", "CREATE TEMP TABLE {u} (z int)", "ROLLBACK",
      "CREATE TABLE {t} AS SELECT * FROM {u}"),
+    ([1], "CREATE TABLE {u} (i int, a int, b int GENERATED ALWAYS AS (a * 2) STORED)", "CREATE TEMP TABLE {u}_like (LIKE {u} INCLUDING ALL)",
+     "INSERT INTO {u}_like (i, a) SELECT id, salary FROM staff", "CREATE TABLE {t} AS SELECT i, b FROM {u}_like"),
     ([1], "SELECT id, salary + 1 INTO {t} FROM staff"),
     ([1], "CREATE MATERIALIZED VIEW {t} (a, b) AS SELECT id, salary FROM staff"),
     ([1], "BEGIN", "CREATE TABLE {t} (a int, b int)", "INSERT INTO {t} SELECT id, salary FROM staff", "COMMIT"),

@@ -17,6 +17,8 @@ pub const VIEWS: &[(&str, &str)] = &[
     ("disclosures", DISCLOSURES),
     ("server_sessions", SERVER_SESSIONS),
     ("facts", FACTS),
+    ("flows", FLOWS),
+    ("runs", RUNS),
     ("ocsf_datastore_activity", OCSF),
 ];
 
@@ -26,9 +28,9 @@ pub const EVENTS: &str = r#"
 SELECT "at", kind, source, seq, lake_index, event_seq, event_kind, actor, payload, event_hash, approval_id,
   principal, on_behalf_of, environment, database_name, statement_id, session_id, statement_text, rules,
   reason, decision, client_address, application_name, bind_values, sqlstate, facts, delegation_id, purpose, ticket,
-  server, server_count, counted_since, process_since, opened_count, opened_max, is_last
+  server, server_count, counted_since, process_since, opened_count, opened_max, is_last, tag, flow_source, flow_target, labels
 FROM records
-WHERE kind IN ('source_started', 'gap', 'connection_refused', 'control_event', 'question', 'facts', 'server_sessions')"#;
+WHERE kind IN ('source_started', 'gap', 'connection_refused', 'control_event', 'question', 'facts', 'server_sessions', 'flow')"#;
 
 /// The SQL of the `statements` view: each intent with its outcome, if there is one.
 pub const STATEMENTS: &str = r#"
@@ -146,6 +148,26 @@ const SERVER_SESSIONS: &str = r#"
 SELECT "at" AS "time", environment, database_name AS "database", server, server_count, counted_since, process_since,
   opened_count, opened_max, is_last, source, seq, lake_index
 FROM events WHERE kind = 'server_sessions'"#;
+
+/// One row for each flow of sensitive data in each session, with the first statement that had it.
+const FLOWS: &str = r#"
+SELECT "at" AS "time", statement_id, session_id, principal AS actor_user, on_behalf_of, environment, database_name AS "database",
+  reason AS kind, flow_source, flow_target, tag AS tags,
+  CASE WHEN delegation_id LIKE 'run-%' THEN delegation_id END AS run_id,
+  CASE WHEN delegation_id LIKE 'run-%' THEN purpose END AS job, source, seq, lake_index
+FROM events WHERE kind = 'flow'"#;
+
+/// One row for each run of a job. Aggregates, because several control-plane nodes may ship the same event.
+const RUNS: &str = r#"
+SELECT delegation_id AS run_id, max(purpose) AS job, min("at") FILTER (WHERE event_kind = 'token_issued') AS "time",
+  max(principal) AS actor_user, max(environment) AS environment,
+  CASE WHEN max(reason) = '0' THEN 'succeeded' WHEN max(reason) IS NOT NULL THEN 'failed'
+    WHEN bool_or(event_kind = 'token_revoked') THEN 'stopped' ELSE 'started' END AS status,
+  TRY_CAST(max(reason) AS BIGINT) AS exit_status, min("at") FILTER (WHERE event_kind = 'token_revoked') AS ended_at,
+  coalesce(max(labels), '{}') AS labels, min(lake_index) AS lake_index,
+  min(lake_index) FILTER (WHERE event_kind = 'token_revoked') AS end_index
+FROM events WHERE kind = 'control_event' AND event_kind IN ('token_issued', 'token_revoked', 'run_ended') AND delegation_id IS NOT NULL
+GROUP BY delegation_id HAVING max(purpose) IS NOT NULL"#;
 
 /// One row for each set of statement facts. Aggregates, because every edge writes them again each
 /// day.

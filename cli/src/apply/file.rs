@@ -31,6 +31,8 @@ pub(super) struct Manifest {
     pub(super) channels: Option<BTreeMap<String, ChannelSpec>>,
     pub(super) services: Option<Vec<String>>,
     pub(super) agents: Option<BTreeMap<String, Option<AgentSpec>>>,
+    /// What each service or group sees and owns.
+    pub(super) access: Option<writ_policy::declarations::Declarations>,
     /// The directory with the template files.
     pub(super) templates: Option<PathBuf>,
     /// The directory with the policy files.
@@ -242,6 +244,7 @@ impl Manifest {
                 channels: None,
                 services: None,
                 agents: None,
+                access: None,
                 templates: None,
                 policies: None,
                 two_administrators: None,

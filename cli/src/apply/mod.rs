@@ -14,6 +14,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use writ_decision::limited_roles::SchemaObstacle;
 use writ_model::database_reference::qualified_name;
+use writ_policy::declarations::with_declarations;
 use writ_proto::v1;
 use writ_proto::v1::change::Change;
 use writ_proto::v1::command::Command;
@@ -299,12 +300,16 @@ async fn build_plan(
     if let Some(spec) = &manifest.two_administrators {
         rule_steps.push(rules::two_admin_options_step(admin, spec).await?);
     }
-    if let Some(path) = &manifest.policies {
-        let paths = [directory.join(path)];
+    if manifest.policies.is_some() || manifest.access.is_some() {
+        let paths = Vec::from_iter(manifest.policies.as_ref().map(|path| directory.join(path)));
+        let mut files = policy::files::read_or_fetch_active(admin, &paths).await?;
+        if let Some(declarations) = &manifest.access {
+            files = with_declarations(&files, declarations)
+                .map_err(|error| Failure::usage(error.to_string()))?;
+        }
+
         let declared = rules::declared_names(manifest);
-        let files =
-            policy::read_and_validate_policies(settings, &paths, &declared, args.allow_unknown)
-                .await?;
+        policy::validate_policies(settings, &files, &declared, args.allow_unknown).await?;
         rule_steps.push(rules::policy_step(admin, &files).await?);
     }
 

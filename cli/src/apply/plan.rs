@@ -309,6 +309,8 @@ fn principal_id(kind: &str, name: &str) -> String {
 pub(super) fn declared_principals(manifest: &Manifest) -> BTreeMap<String, BTreeSet<String>> {
     let services = manifest.services.iter().flatten().map(|it| principal_id("service", it));
     let agents = manifest.agents.iter().flatten().map(|it| principal_id("agent", it.0));
+    let subjects = manifest.access.iter().flatten().map(|(subject, _)| subject.clone());
+    let services = services.chain(subjects.filter(|it| it.starts_with("service:")));
     let mut wanted: BTreeMap<_, BTreeSet<_>> =
         services.chain(agents).map(|id| (id, BTreeSet::new())).collect();
     for (group, members) in manifest.groups.iter().flatten() {

@@ -78,11 +78,22 @@ pub(crate) struct VerifyArgs {
     pub(crate) lake: LakeAddress,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum StreamFormat {
+    /// Every statement, as OCSF Datastore Activity
+    Ocsf,
+    /// The runs of jobs and their flows of sensitive data, as one OpenLineage event in each HTTPS request
+    Openlineage,
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct StreamArgs {
     /// Receiver: syslog+tls://HOST:PORT, or https://HOST/PATH for newline-delimited JSON
     #[arg(long, env = "WRIT_STREAM_TO", hide_env_values = true, value_name = "URL")]
     pub(crate) to: String,
+    /// What to send
+    #[arg(long, value_enum, default_value = "ocsf")]
+    pub(crate) format: StreamFormat,
     /// File that stores the stream position; use one file per receiver
     #[arg(long, value_name = "FILE")]
     pub(crate) cursor: PathBuf,

@@ -15,6 +15,7 @@ mod environments;
 mod evidence;
 mod identities;
 mod identity_providers;
+mod jobs;
 mod lake;
 #[cfg(test)]
 mod mentions;
@@ -29,7 +30,7 @@ use std::path::PathBuf;
 
 pub(crate) use agents::{AgentCommand, DelegationArgs, McpArgs, McpClient, McpCommand, RunAgent};
 pub(crate) use approvals::{AccessCommand, ApprovalsCommand, MigrateArgs, TemplatesCommand};
-pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs, VerifyArgs};
+pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs, StreamFormat, VerifyArgs};
 pub(crate) use channels::{AddChannel, ChannelsCommand};
 use clap::{Args, Parser, Subcommand};
 pub(crate) use cluster::ClusterCommand;
@@ -45,6 +46,7 @@ pub(crate) use identities::{IdentitiesCommand, PasswordCommand};
 pub(crate) use identity_providers::{
     AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup, ProviderPreset,
 };
+pub(crate) use jobs::{JobsCommand, LineageArgs, RunJob};
 pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand};
 pub(crate) use monitoring::{
     AlertsCommand, DetectionsCommand, DisclosedArgs, DisclosureIndexArgs, ExposureArgs,
@@ -179,6 +181,16 @@ pub(crate) enum Command {
     /// Requests a deployment, waits for its approval, and runs COMMAND with DATABASE_URL and the PG* variables
     /// set. The command has the access of the database's owner until it exits. Exits with the command's status.
     Migrate(MigrateArgs),
+    /// Run a pipeline or a script under an identity of its own
+    ///
+    /// COMMAND gets a token for this run in the PG* variables, with your access. The audit log ties its statements to the
+    /// job and the run. The run ends when COMMAND exits, and this command exits with its status.
+    Run(RunJob),
+    /// List and stop runs, and confirm the tables that a job creates
+    #[command(subcommand)]
+    Jobs(JobsCommand),
+    /// Show where a sensitive column's data came from, and where it went
+    Lineage(LineageArgs),
     /// Request, list and end temporary access
     Access {
         #[command(subcommand)]

@@ -139,7 +139,7 @@ pub(super) struct QueryRows {
 
 impl QueryRows {
     /// Converts each row to a JSON object.
-    fn into_json_objects(self) -> Vec<Value> {
+    pub(super) fn into_json_objects(self) -> Vec<Value> {
         let Self { titles, rows } = self;
         rows.into_iter().map(|row| row_to_json(&titles, row)).collect()
     }
@@ -164,7 +164,7 @@ impl QueryRows {
     }
 }
 
-async fn run_query(client: &tokio_postgres::Client, query: &str) -> Result<QueryRows> {
+pub(super) async fn run_query(client: &tokio_postgres::Client, query: &str) -> Result<QueryRows> {
     let messages = client
         .simple_query(query)
         .await

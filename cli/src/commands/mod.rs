@@ -19,6 +19,7 @@ mod harden_report;
 pub(crate) mod identities;
 pub(crate) mod identity_providers;
 mod key_rotation;
+pub(crate) mod lineage;
 pub(crate) mod monitoring;
 pub(crate) mod passwords;
 pub(crate) mod policy;

@@ -1,5 +1,5 @@
 //! `writ dev --demo`: a background process that plays the users, services and agent of the sample
-//! shop. Its statements go through the edge like any others, and none of them removes data.
+//! shop. Its statements go through the edge like any others, and none of them removes the shop's data.
 
 use std::path::Path;
 use std::process::Command;
@@ -172,8 +172,13 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
         tokio::spawn(repeat_forever_with_pause(HOLD_PAUSE_MS, run_statement));
     }
 
-    // `writ dev` removes this file when it stops.
+    // `writ dev` removes this file when it stops. The nightly job is tried until it has played once.
+    let mut has_job_played = false;
     while dir.join("dev.env").exists() {
+        if !has_job_played {
+            let result = super::demo_pipeline::play(dir, &developer).await;
+            has_job_played = result.inspect_err(|failure| eprintln!("{failure}")).is_ok();
+        }
         sleep_with_jitter(RETRY_MS).await;
     }
     Ok(CommandOutcome::Done)
@@ -186,7 +191,7 @@ fn sample_user_target(dir: &Path, role: &str) -> Result<PgTarget> {
 }
 
 /// Issues a token for the service `id`, and returns `base` with that service's login.
-async fn service_target(dir: &Path, id: &str, base: &PgTarget) -> Result<PgTarget> {
+pub(super) async fn service_target(dir: &Path, id: &str, base: &PgTarget) -> Result<PgTarget> {
     // A validity of zero selects the default.
     let audience = format!("edge/{ENVIRONMENT}");
     let request = v1::IssueTokenRequest { principal: id.to_owned(), valid_ms: 0, audience };

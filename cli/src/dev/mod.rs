@@ -3,6 +3,7 @@
 
 mod bootstrap;
 mod demo;
+mod demo_pipeline;
 mod guide;
 mod launch;
 mod oidc;

@@ -134,7 +134,7 @@ async fn start_delegation(dir: &Path, agent: &SamplePrincipal) -> Result<String>
         purpose: "try Writ".to_owned(),
         valid_ms: 12 * 3_600_000,
         budget: Some(budget),
-        oauth_binding: String::new(),
+        ..Default::default()
     };
     let (mut person, _) = log_in(dir, agent.on_behalf_of).await?;
     Ok(person.start_delegation(request).await?.into_inner().token)

@@ -48,7 +48,7 @@ impl Caller {
             return Ok(caller);
         }
         Err(Status::permission_denied(format!(
-            "{} may not do this with a delegation's token; agents cannot approve, confirm or manage Writ, only users can",
+            "{} may not do this with a delegation's token; runs and agents cannot approve, confirm or manage Writ, only users can",
             caller.id()
         )))
     }
@@ -90,12 +90,12 @@ impl Caller {
             // The token is meant for an edge, so verify it again with that audience.
             Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) => {
                 let for_edge = verify(edge);
-                let acts_for_nobody = match &for_edge {
-                    Ok(token) => token.delegation().and_then(Delegation::acts_for).is_none(),
+                let is_only_for_edge = match &for_edge {
+                    Ok(token) => token.delegation().is_none_or(|it| it.deployment.is_some()),
                     Err(_) => false,
                 };
                 // An ordinary edge token is refused with the error about its audience.
-                if acts_for_nobody { for_control_plane.clone() } else { for_edge }
+                if is_only_for_edge { for_control_plane.clone() } else { for_edge }
             }
             _ => for_control_plane.clone(),
         };

@@ -117,6 +117,9 @@ pub static OPERATIONS: &[Operation] = &[
         route("POST", "/approvals/{id}/votes", "vote", "Approve or deny a request. For its approvers.").with_request_field("vote_approval"),
         route("POST", "/approvals/{id}/harmless", "declare_harmless", "Allow a held copy of sensitive data without tagging its target. For `admins` and `dba`.")
             .with_request_field("declare_harmless"),
+        route("POST", "/runs/{id}/end", "end_run", "End your run, whose program has exited.").with_request_field("end_run"),
+        route("POST", "/jobs/{job}/confirmations", "confirm_derived", "Unmask columns that may derive from what a job has read. For `admins` and `dba`.")
+            .with_request_field("confirm_derived"),
         route("POST", "/approvals/{id}/confirm", "confirm_approval", "Confirm a held statement of your agent.")
             .with_request_field("confirm_approval"),
         route("POST", "/approvals/{id}/revoke", "revoke_approval", "Revoke an approval, and stop what runs under it.")
@@ -176,7 +179,7 @@ pub static OPERATIONS: &[Operation] = &[
         route("GET", "/tokens", "list_tokens", "List the valid tokens of agents and services.").with_pagination("tokens", &["id"]),
     ]),
     admin_rpc("StartDelegation", Token, ANY_GROUP).with_http_routes(&[
-        route("POST", "/delegations", "start_delegation", "Let an agent act for you."),
+        route("POST", "/delegations", "start_delegation", "Let an agent act for you, or start a run of a job."),
     ]),
     admin_rpc("ListDelegations", TokenOrDelegation, ANY_GROUP).with_http_routes(&[
         route("GET", "/delegations", "list_delegations", "List the running delegations.").with_pagination("delegations", &["id"]),

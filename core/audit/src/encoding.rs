@@ -233,6 +233,7 @@ pub(crate) mod tag {
     pub(crate) const SERVER_SESSIONS: u8 = 12;
     pub(crate) const SERVER_ROLES: u8 = 13;
     pub(crate) const DISCLOSURE: u8 = 14;
+    pub(crate) const FLOW: u8 = 15;
 }
 
 /// Appends the fields that precede every record's body.
@@ -312,6 +313,7 @@ impl Record {
             RecordBody::ServerSessions(body) => put!(SERVER_SESSIONS, body),
             RecordBody::ServerRoles(body) => put!(SERVER_ROLES, body),
             RecordBody::Disclosure(body) => put!(DISCLOSURE, body),
+            RecordBody::Flow(body) => put!(FLOW, body),
         }
     }
 
@@ -352,6 +354,7 @@ fn decode_body(kind: u8, reader: &mut CanonicalReader<'_>) -> Result<RecordBody,
         tag::SERVER_SESSIONS => CanonicalCodec::take(reader).map(RecordBody::ServerSessions),
         tag::SERVER_ROLES => CanonicalCodec::take(reader).map(RecordBody::ServerRoles),
         tag::DISCLOSURE => CanonicalCodec::take(reader).map(RecordBody::Disclosure),
+        tag::FLOW => CanonicalCodec::take(reader).map(RecordBody::Flow),
         tag => Err(DecodeError::Tag { item: "record kind", tag: u64::from(tag) }),
     }
 }

@@ -10,6 +10,7 @@ use writ_model::{
 use crate::bypass_detection::{ServerRoles, ServerSessions};
 use crate::disclosure::Disclosure;
 use crate::facts::{DecisionInputs, RecordedFacts};
+use crate::lineage::FlowRecord;
 
 /// The version of the canonical encoding, which is the first byte of every record.
 pub const RECORD_VERSION: u8 = 1;
@@ -63,6 +64,8 @@ pub enum RecordBody {
     ServerRoles(ServerRoles),
     /// Sensitive values that a client received unmasked.
     Disclosure(Disclosure),
+    /// A statement moves sensitive data from one place to another.
+    Flow(FlowRecord),
 }
 
 impl RecordBody {
@@ -84,6 +87,7 @@ impl RecordBody {
             Self::ServerSessions(_) => "server_sessions",
             Self::ServerRoles(_) => "server_roles",
             Self::Disclosure(_) => "disclosure",
+            Self::Flow(_) => "flow",
         }
     }
 
@@ -95,6 +99,7 @@ impl RecordBody {
             Self::SessionOpened(body) => Some(body.session.environment.as_str()),
             Self::Intent(body) => Some(body.session.environment.as_str()),
             Self::Disclosure(body) => Some(body.session.environment.as_str()),
+            Self::Flow(body) => Some(body.session.environment.as_str()),
             Self::ServerSessions(body) => Some(body.database.environment.as_str()),
             Self::ServerRoles(body) => Some(body.target.environment.as_str()),
             Self::Gap(_)

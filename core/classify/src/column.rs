@@ -180,6 +180,9 @@ enum TypeClass {
     Nothing,
 }
 
+/// The tables in which dlt keeps its state and its schemas. They look like tokens and personal documents, and dlt must read them back.
+const LOADER_TABLES: [&str; 2] = ["_dlt_pipeline_state", "_dlt_version"];
+
 /// Extension types that are recognized by name, because their type category is too vague.
 const EXTENSION_TYPES: [&str; 4] = ["citext", "hstore", "geometry", "geography"];
 
@@ -260,6 +263,11 @@ pub(crate) fn assess_column(sample: &ColumnSample) -> ColumnAssessment {
     let hint = category_hint_from_name(sample);
 
     match classify_column_type(sample) {
+        TypeClass::Text if LOADER_TABLES.contains(&sample.column.relation.as_str()) => {
+            detect_embedded_sensitive_data(&values)
+                .or_else(|| encoded::assess_encoded_parts(&values))
+                .unwrap_or(ColumnAssessment::Harmless(70, "the state of a data loader"))
+        }
         TypeClass::Text => assess_text(name, hint, &values),
         TypeClass::Number => assess_numeric(hint, &values),
         TypeClass::Geometry => assess_geometry(hint, &sample.type_name, &values),

@@ -13,16 +13,18 @@ const SCHEMAS_MAX: usize = 32;
 /// dropping a table in each schema that policy could treat differently.
 ///
 /// The caller evaluates them to choose a principal's database login. One who may run any of them
-/// without an approval needs the main login, and not a restricted one.
+/// without an approval needs the main login, and not a restricted one. A limited role can manage the `owned_schemas`.
 pub fn ddl_probes<'s>(
     policies: &[PolicyFile],
     schemas: impl Iterator<Item = &'s str>,
     default_schema: &'s str,
+    owned_schemas: &BTreeSet<String>,
 ) -> Vec<StatementFacts> {
     // Policy treats all schemas alike that no rule names, so `any_schema` stands for all of those.
     let is_named = |schema: &&str| policies.iter().any(|file| file.text.contains(schema));
     let mut probed_schemas: BTreeSet<&str> = schemas.filter(is_named).take(SCHEMAS_MAX).collect();
     probed_schemas.extend([default_schema, "any_schema"]);
+    probed_schemas.retain(|schema| !owned_schemas.contains(*schema));
 
     let mut probes = Vec::new();
     for schema in probed_schemas {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text;
-use writ_model::flow::RecordedFlow;
+use writ_model::flow::{FlowStatus, RecordedFlow, is_program_source};
 use writ_model::lineage::{DerivedColumn, SourceColumn};
 pub use writ_model::mask::UNCLASSIFIED;
 use writ_model::mask::{SAFE_VIEW_COLUMN, is_safe_view_tag};
@@ -176,12 +176,41 @@ impl KnownColumns {
         self.harmless_keys.contains_key(column)
     }
 
+    /// Adds to `impact` the existing columns that were filled from its written tables.
+    pub fn add_downstream_copies(
+        &self,
+        catalog: &Catalog,
+        impact: &mut writ_model::approval::impact::Impact,
+    ) {
+        self.flows.add_downstream_copies(catalog, impact);
+    }
+
     /// Returns a column from which `column` has inherited `tag`.
     #[must_use]
     pub fn source_of_tag(&self, column: &ColumnRef, tag: &Tag) -> Option<ColumnRef> {
         let mut flows = self.flows.tagging(column, self.has_harmless_override(column));
         let recorded = flows.find(|it| it.flow.tags.contains(tag) && it.flow.source != *column)?;
         Some(recorded.flow.source.clone())
+    }
+
+    /// Returns the programs from which `column` may derive data with this tag, unless it also has the tag for another reason.
+    #[must_use]
+    pub fn program_sources(&self, column: &ColumnRef, tag: &Tag) -> Vec<&ColumnRef> {
+        let columns = self.column_tags_of_relation(&column.schema, &column.relation);
+        if columns
+            .and_then(|columns| columns.get(&column.column))
+            .is_some_and(|own| own.contains(tag))
+        {
+            return Vec::new();
+        }
+
+        let of_table = self.flows.of_table(&column.schema, &column.relation).iter();
+        let tagging =
+            of_table.filter(|it| it.status != FlowStatus::Harmless).map(|recorded| &recorded.flow);
+        let with_tag =
+            tagging.filter(|flow| flow.fills_column(&column.column) && flow.tags.contains(tag));
+        let sources: Vec<&ColumnRef> = with_tag.map(|flow| &flow.source).collect();
+        if sources.iter().all(|source| is_program_source(source)) { sources } else { Vec::new() }
     }
 
     /// Returns true if the column has tags from flows, and none from a scan or an override.

@@ -137,6 +137,7 @@ pub fn default_agent_delegation(actor: &Actor) -> Option<DelegatedContext> {
         budget: DelegationAmounts::DEFAULT_BUDGET,
         expires_at: Timestamp(i64::MAX),
         deployment: None,
+        job: None,
     };
     Some(DelegatedContext::new(delegation))
 }
@@ -204,7 +205,7 @@ impl<'a> SimulatedSession<'a> {
     /// Returns the principal, the policies and the rules of the session.
     #[must_use]
     pub fn policy_context(&self) -> PolicyContext<'_> {
-        let read_only = self.limits.read_only || self.context.channel.is_read_only();
+        let read_only = self.limits.forbids_all_changes() || self.context.channel.is_read_only();
         let session = SessionRules {
             limits: &self.limits,
             read_only,

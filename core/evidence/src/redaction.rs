@@ -99,6 +99,7 @@ pub(crate) fn redact_record(record: &Record, with_text: bool) -> Option<Record> 
         | RecordBody::Outcome(_)
         | RecordBody::Retention(_)
         | RecordBody::Facts(_)
+        | RecordBody::Flow(_)
         | RecordBody::ServerSessions(_)
         | RecordBody::ServerRoles(_) => {}
     }

@@ -40,12 +40,60 @@ pub fn is_same_column_name(left: &str, right: &str) -> bool {
     left.to_lowercase() == right.to_lowercase()
 }
 
+const JOB_KIND: &str = "job";
+const DEPLOYMENT_KIND: &str = "deployment";
+
+/// Returns the source that stands for the sensitive data which the program of a job has received.
+///
+/// No SQL shows where a program's values come from. Such a *program source* has an empty schema, which no column has.
+#[must_use]
+pub fn job_source(job: &str) -> ColumnRef {
+    ColumnRef { schema: String::new(), relation: JOB_KIND.to_owned(), column: job.to_owned() }
+}
+
+/// Like [`job_source`], for the deployment `id`.
+#[must_use]
+pub fn deployment_source(id: &str) -> ColumnRef {
+    ColumnRef { relation: DEPLOYMENT_KIND.to_owned(), ..job_source(id) }
+}
+
+/// Returns true if `source` stands for a program, and not for a column.
+#[must_use]
+pub fn is_program_source(source: &ColumnRef) -> bool {
+    source.schema.is_empty()
+}
+
+/// Returns true if `source` stands for the program of a deployment.
+#[must_use]
+pub fn is_deployment_source(source: &ColumnRef) -> bool {
+    is_program_source(source) && source.relation == DEPLOYMENT_KIND
+}
+
+/// Returns `schema.table.column` for a column, and a name such as `job nightly` for a program.
+#[must_use]
+pub fn qualified_source_name(source: &ColumnRef) -> String {
+    if is_program_source(source) {
+        format!("{} {}", source.relation, source.column)
+    } else {
+        source.to_string()
+    }
+}
+
+const FILLED_REASON: &str = "filled from ";
+const DERIVED_REASON: &str = "may derive from ";
+
+/// Returns true if a classification's reason is that of an inherited tag.
+#[must_use]
+pub fn is_inheritance_reason(reason: &str) -> bool {
+    reason.starts_with(FILLED_REASON) || reason.starts_with(DERIVED_REASON)
+}
+
 /// A column that SQL fills from a sensitive column. Both are identified by name, so the target need not exist yet.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ColumnFlow {
     /// The column that is filled. Its name can be [`ALL_COLUMNS`].
     pub target: ColumnRef,
-    /// The sensitive column.
+    /// The sensitive column, or a [program](job_source).
     pub source: ColumnRef,
     /// The tags of the source that pass to the target.
     pub tags: BTreeSet<Tag>,
@@ -69,7 +117,17 @@ impl ColumnFlow {
     /// Returns the source's name for display.
     #[must_use]
     pub fn source_name(&self) -> String {
+        if is_program_source(&self.source) {
+            return format!("what {} has read", qualified_source_name(&self.source));
+        }
         display_name(&self.source.to_string())
+    }
+
+    /// Returns the reason why the target has the tags.
+    #[must_use]
+    pub fn reason(&self) -> String {
+        let start = if is_program_source(&self.source) { DERIVED_REASON } else { FILLED_REASON };
+        format!("{start}{}", self.source_name())
     }
 
     /// Returns the target's name for display.
@@ -96,6 +154,32 @@ pub fn describe_flows(flows: &[ColumnFlow]) -> String {
     match flows.len().saturating_sub(DESCRIBED_MAX) {
         0 => described.join(", "),
         more => format!("{} and {more} more", described.join(", ")),
+    }
+}
+
+/// The way in which sensitive data gets from a source to a target, as the audit log records it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum FlowKind {
+    /// SQL fills the target from the source.
+    Copy,
+    /// A job's program, which is the target, receives the source's real values.
+    Read,
+    /// A job's program, which is the source, has created the target after such a read. The target has the tags.
+    Derived,
+    /// A job's program, which is the source, writes to an existing column after such a read. The target gets no tag.
+    Possible,
+}
+
+impl FlowKind {
+    /// Returns the name used in the lake.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Copy => "copy",
+            Self::Read => "read",
+            Self::Derived => "may_derive",
+            Self::Possible => "possible",
+        }
     }
 }
 

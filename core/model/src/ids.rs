@@ -152,6 +152,10 @@ text_id!(
     /// The category of data in a column, in dotted form: `pii.email`, `secret.key`, `unclassified`.
     Tag
 );
+text_id!(
+    /// The name of a job, such as `nightly-scores`.
+    JobName
+);
 
 impl DelegationId {
     /// Returns this id with a suffix of identifier characters, as the name of a budget.

@@ -236,6 +236,10 @@ pub struct ImplicitCode {
     /// Indexes whose order can reveal data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ordering_indexes: Vec<OrderingIndex>,
+    /// The pairs of a relation and another one that `CASCADE` drops or changes with it, by OID. The second is 0 for an
+    /// object that belongs to no relation, such as a function. The list is sorted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dependents: Vec<(u32, u32)>,
     /// The events of each relation's triggers.
     pub triggers: BTreeMap<u32, Vec<TriggerEvents>>,
     /// Versions of definitions.

@@ -90,6 +90,12 @@ impl RoleSettings {
         format!("{}{}", self.prefix, kind.name_suffix())
     }
 
+    /// Returns the name of the role that owns the tables of a schema. It cannot log in. `digest` identifies the schema.
+    #[must_use]
+    pub fn owner_role_name(&self, digest: &str) -> String {
+        format!("{}_owner_{digest}", self.prefix)
+    }
+
     /// Returns the kind of the role `name`, or `None` if no base role or extended role can have that name.
     #[must_use]
     pub fn kind_of_role(&self, name: &str) -> Option<LoginKind> {

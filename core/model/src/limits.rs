@@ -1,5 +1,7 @@
 //! Limits that are enforced while an allowed statement runs.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{PrincipalId, RuleId};
@@ -119,11 +121,20 @@ pub struct Limits {
     pub budgets: Vec<Budget>,
     /// The caps on revealed bits, for the principals in the chain for which policy sets one.
     pub bits: Vec<LeakLimit>,
-    /// True if the session is read-only.
+    /// True if the session is read-only, apart from `owned_schemas`.
     pub read_only: bool,
+    /// The schemas that the session's principal owns. Only the limits of a whole session have any.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub owned_schemas: BTreeSet<String>,
 }
 
 impl Limits {
+    /// Returns true if a session with these limits may change nothing, so that the server can enforce that.
+    #[must_use]
+    pub fn forbids_all_changes(&self) -> bool {
+        self.read_only && self.owned_schemas.is_empty()
+    }
+
     /// Returns true if no limit is set.
     #[must_use]
     pub fn is_unlimited(&self) -> bool {

@@ -17,7 +17,7 @@ use crate::holds::RuleHold;
 use crate::limits::{
     LIMIT_ANNOTATIONS, RuleLimits, applies_to_action, missing_byte_budget_warning,
 };
-use crate::{access, columns, holds, session_terms, tokens};
+use crate::{access, columns, holds, ownership, session_terms, tokens};
 
 /// The validators for rules about statements and for rules about access. Parsing their schemas is slow.
 static VALIDATORS: LazyLock<Result<[Validator; 2], Box<cedar_policy::CedarSchemaError>>> =
@@ -39,7 +39,7 @@ pub(crate) const MASK_ACTIONS: [&str; 3] = [UNMASKED_ACTION, MATCH_ACTION, COMPU
 const SCHEMA: &str = include_str!("../pack/writ.cedarschema");
 
 /// The supported annotations, other than limits.
-const ANNOTATIONS: [&str; 19] = [
+const ANNOTATIONS: [&str; 20] = [
     "id",
     "doc",
     "reason",
@@ -47,6 +47,7 @@ const ANNOTATIONS: [&str; 19] = [
     "approvers",
     "then_approvers",
     "exempt_from",
+    "owns",
     "row_margin",
     "dry_run",
     "max_duration",
@@ -116,6 +117,8 @@ pub(crate) struct CompiledRule {
     pub(crate) hold: Option<RuleHold>,
     /// The rules whose holds do not apply where this rule matches.
     pub(crate) exempts: Vec<RuleId>,
+    /// The schemas that the rule's principals own.
+    pub(crate) owned_schemas: Vec<String>,
     /// The rule as it is written.
     pub(crate) source: String,
     /// The longest temporary access that the rule permits.
@@ -140,6 +143,8 @@ pub struct Policies {
     pub(crate) columns: PolicySet,
     /// The rules of `set` that have `@exempt_from`.
     pub(crate) exemptions: PolicySet,
+    /// The rules of `set` that have `@owns`.
+    pub(crate) ownerships: PolicySet,
     /// True if a column rule reads `resource.masked`.
     pub(crate) reads_masked_flag: bool,
     warnings: Vec<PolicyProblem>,
@@ -248,6 +253,7 @@ impl Policies {
             access: PolicySet::new(),
             columns: PolicySet::new(),
             exemptions: PolicySet::new(),
+            ownerships: PolicySet::new(),
             reads_masked_flag: false,
             warnings: Vec::new(),
             rules: HashMap::new(),
@@ -412,7 +418,7 @@ impl Policies {
         let cedar_id = PolicyId::new(&name);
         let duplicate_error =
             || format!("a rule with @id(\"{name}\") already exists; rename this one");
-        if self.rules.contains_key(&cedar_id) {
+        if self.rules.contains_key(&cedar_id) || name == crate::session::SCHEMA_OWNER_RULE {
             return Err(duplicate_error());
         }
 
@@ -431,6 +437,9 @@ impl Policies {
         }
         if !rule.exempts.is_empty() {
             _ = self.exemptions.add(policy.new_id(cedar_id.clone()));
+        }
+        if !rule.owned_schemas.is_empty() {
+            _ = self.ownerships.add(policy.new_id(cedar_id.clone()));
         }
 
         self.rules.insert(cedar_id, rule);
@@ -525,6 +534,7 @@ fn compile_rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
         next_step: policy.annotation("next_step").map(str::to_owned),
         hold: RuleHold::from_policy(&id, policy)?,
         exempts: holds::parse_exemptions(policy)?,
+        owned_schemas: ownership::parse_owned_schemas(policy)?,
         source: policy.to_string().trim().to_owned(),
         duration_max: access::parse_max_duration(policy)?,
         mask: parse_mask_annotation(policy)?,

@@ -253,7 +253,7 @@ impl Policies {
     }
 
     /// Builds an evaluator with the Cedar entities and context that describe a statement.
-    fn build_evaluator(
+    pub(crate) fn build_evaluator(
         &self,
         subject: &PolicySubject<'_>,
         context: &RequestContext,

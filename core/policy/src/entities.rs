@@ -418,6 +418,7 @@ fn statement_attributes(
         ("defines", string_set(&facts.defines)),
         ("objects", string_set(&facts.ddl.kinds)),
         ("schemas", string_set(schemas)),
+        ("changed_schemas", string_set(facts.changed_schemas())),
         ("written", string_set(facts.writes.iter().map(|table| table.name.as_str()))),
         ("columns", string_set(columns)),
         ("tags", string_set(tags)),

@@ -303,22 +303,24 @@ fn build_analysis(
         collector.mark_opaque(OpaqueReason::UnknownNode(UNSPLIT_QUERY_STRING.to_owned()));
     }
 
+    let named_relations = std::mem::take(&mut collector.named_relations);
+    let reads_bound_setting = collector.reads_bound_setting;
+    let proposed = std::mem::take(&mut collector.proposed);
+    let mut facts = collector.into_facts();
+    routines::trigger_writes::record_schemas_reached(&mut facts, catalog);
+
     Analysis {
         text: text.to_owned(),
         needs_splitting,
         rare_sql,
-        named_relations: std::mem::take(&mut collector.named_relations),
-        reads_bound_setting: collector.reads_bound_setting,
+        named_relations,
+        reads_bound_setting,
         code_reads: code.code_reads,
-        proposed: std::mem::take(&mut collector.proposed),
+        proposed,
         is_shortened: false,
         is_replaced: false,
         qualifiers,
-        facts: routines::trigger_writes::mark_if_unmeasurable(
-            collector.into_facts(),
-            catalog,
-            names,
-        ),
+        facts: routines::trigger_writes::mark_if_unmeasurable(facts, catalog, names),
     }
 }
 
@@ -776,8 +778,19 @@ impl Analysis {
 
         // A definition over masked columns, such as an index, works on their real values. No SQL is
         // returned for it, because policy must decide on it first.
-        let masked_definitions = collector.masked_definitions;
+        let mut masked_definitions = collector.masked_definitions;
         if !masked_definitions.is_empty() {
+            let original = parse::parse(text)?;
+            if lineage::defines_view_computing_on_masks(
+                original,
+                &self.facts,
+                catalog,
+                names,
+                masks,
+            ) {
+                let detail = writ_model::facts::VIEW_COMPUTES_ON_MASKS.to_owned();
+                masked_definitions.insert(OpaqueReason::Replacement(detail));
+            }
             return Ok(Some(RewriteOutcome { masked_definitions, ..RewriteOutcome::default() }));
         }
 

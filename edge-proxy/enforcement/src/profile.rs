@@ -52,6 +52,19 @@ pub fn new_statement_profile(
         rewritten: is_rewritten,
     };
 
+    // A table that the statement creates, or gives a new name, counts as written.
+    let moved = facts.ddl.moves.iter().map(|moved| (&moved.schema, &moved.name));
+    for (schema, name) in facts.ddl.creates.iter().map(|(schema, name)| (schema, name)).chain(moved)
+    {
+        if !profile.writes.iter().any(|it| it.schema == *schema && it.relation == *name) {
+            profile.writes.push(record::RelationUse {
+                schema: schema.clone(),
+                relation: name.clone(),
+                columns: Vec::new(),
+            });
+        }
+    }
+
     set_recorded_decision(policy, &mut profile);
     profile
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use smol_str::SmolStr;
 use writ_audit::disclosure::DisclosureRef;
+use writ_audit::lineage::{FlowEnds, FlowRef};
 use writ_audit::{
     BindValueRef, BindValuesRef, EncodedSession, IntentRef, OutcomeRef, ProtocolKind,
     SessionProfile, StatementEffect,
@@ -31,6 +32,8 @@ pub trait Journal {
     fn write_outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>);
     /// Writes a disclosure. If space is short, a possible disclosure replaces its digests.
     fn write_disclosure(&mut self, at: Timestamp, disclosure: &DisclosureRef<'_>);
+    /// Writes a flow of sensitive data, after the intent of its statement. If space is short, a gap record reports its loss.
+    fn write_flow(&mut self, at: Timestamp, flow: &FlowRef<'_>);
 }
 
 /// The bind values of one execution, in an engine's wire format.
@@ -296,6 +299,20 @@ impl StatementRecorder {
             inputs: decision.inputs.as_deref(),
         };
         journal.write_intent(now, &intent)
+    }
+
+    /// Writes a flow of the statement `number`.
+    pub(crate) fn write_flow(
+        &mut self,
+        number: u64,
+        flow: &FlowEnds,
+        journal: &mut dyn Journal,
+        now: Timestamp,
+    ) {
+        journal.write_flow(
+            now,
+            &FlowRef { statement: self.id.format(number), session: &self.encoded, flow },
+        );
     }
 
     /// Writes the audit record of how a statement ended.

@@ -44,7 +44,7 @@ pub(crate) fn role_settings(database: &Database) -> RoleSettings {
 pub(crate) fn role_status(role: &LimitedRole, needed_by: &str, exists: bool) -> RoleStatus {
     RoleStatus {
         name: role.name.clone(),
-        reads: role.access.describe(),
+        reads: role.describe(),
         reads_masked: role.access.describe_masked(),
         needed_by: needed_by.to_owned(),
         exists,

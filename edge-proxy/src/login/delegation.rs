@@ -76,7 +76,9 @@ pub(crate) fn session_and_rate_limit_key(
     own: &PrincipalId,
     delegation: Option<&Delegation>,
 ) -> PrincipalId {
-    let for_person = delegation.map(|it| format!("{own}/{}", it.person.name()));
+    // A run shares the limits of its starter.
+    let not_run = delegation.filter(|it| it.job.is_none());
+    let for_person = not_run.map(|it| format!("{own}/{}", it.person.name()));
     for_person.and_then(|name| name.parse().ok()).unwrap_or_else(|| own.clone())
 }
 
@@ -120,6 +122,9 @@ impl LoginService {
         let left = Duration::from_millis(delegation.expires_at.since((self.services.clock)()).0);
         let (kind, next_step) = match delegation.deployment {
             Some(_) => ("deployment", "run `writ migrate` again, with a longer --for"),
+            None if delegation.job.is_some() => {
+                ("run", "run `writ run` again, with a longer --for")
+            }
             None => ("delegation", "ask the person you act for to start a new delegation"),
         };
         let notice = TerminationNotice {

@@ -80,13 +80,15 @@ pub(crate) fn session_controls_for_audit(
         .into_iter()
         .flat_map(|it| &it.amr)
         .filter(|it| !it.contains(','));
-    (proven.principal().kind() == writ_model::PrincipalKind::User && proven.delegation().is_none())
-        .then(|| SessionControls {
+    let is_own_session = proven.delegation().is_none_or(|it| it.job.is_some());
+    (proven.principal().kind() == writ_model::PrincipalKind::User && is_own_session).then(|| {
+        SessionControls {
             idle_timeout_seconds,
             max_session_seconds,
             notice_sent: !terms.notices.is_empty(),
             login_methods: methods.cloned().collect(),
-        })
+        }
+    })
 }
 
 pub(crate) fn revoked_refusal() -> ClientRefusal {

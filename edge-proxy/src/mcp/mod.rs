@@ -187,8 +187,8 @@ impl Gateway for EdgeGateway {
             }
         };
 
-        // A deployment's token is a delegation too, but it is not accepted here.
-        let delegation = verified.delegation().filter(|delegation| delegation.deployment.is_none());
+        // The token of a deployment or a run is a delegation too, but it is not accepted here.
+        let delegation = verified.delegation().filter(|delegation| delegation.acts_for().is_some());
         let Some(delegation) = delegation.cloned() else {
             return Err(Refusal::invalid_token("the token is not for a delegation"));
         };

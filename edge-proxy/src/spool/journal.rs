@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use writ_audit::disclosure::{DisclosureRef, PossibleDisclosure, encode_disclosure};
+use writ_audit::lineage::{FlowRef, encode_flow};
 use writ_audit::record::{
     ConnectionRefused, RecordGap, SessionClosed, SessionOpened, SourceStarted,
 };
@@ -419,6 +420,17 @@ impl Journal for SpoolJournal {
         self.shared.write_gap_record(at);
         if self.shared.spool.append(at, |header, out| encode_outcome(header, outcome, out)).is_err()
         {
+            self.count_lost_record();
+        }
+    }
+
+    fn write_flow(&mut self, at: Timestamp, flow: &FlowRef<'_>) {
+        let reserve_bytes = self.shared.bytes_reserved_for_outcomes();
+        let appended =
+            self.shared.spool.append_leaving_free_bytes(reserve_bytes, at, |header, out| {
+                encode_flow(header, flow, out)
+            });
+        if appended.is_err() {
             self.count_lost_record();
         }
     }

@@ -48,6 +48,8 @@ impl Journal for Encoding {
         encode_outcome(header, outcome, &mut self.bytes);
     }
 
+    fn write_flow(&mut self, _: Timestamp, _: &writ_audit::lineage::FlowRef<'_>) {}
+
     fn write_disclosure(&mut self, at: Timestamp, it: &writ_audit::disclosure::DisclosureRef<'_>) {
         let header = self.header(at);
         writ_audit::disclosure::encode_disclosure(header, it, [7; 16], &mut self.bytes);

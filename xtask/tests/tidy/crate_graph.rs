@@ -87,6 +87,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "writ-console",
         &[
             "writ-model",
+            "writ-policy",
             "writ-engines",
             "writ-audit",
             "writ-evidence",

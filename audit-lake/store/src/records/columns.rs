@@ -82,7 +82,7 @@ const COLUMNS: &[(&str, ColumnAccessor)] = &[
     ("schema_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.schema))),
     ("relation_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.relation))),
     ("column_name", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.source.column.column))),
-    ("tag", ColumnAccessor::Text(|r| Some(r.disclosure.as_ref()?.source.tag.as_str()))),
+    ("tag", ColumnAccessor::Text(|r| r.flow.as_ref().map(|it| &*it.tags).or_else(|| Some(r.disclosure.as_ref()?.source.tag.as_str())))),
     ("actor_groups", ColumnAccessor::Text(|r| Some(&r.disclosure.as_ref()?.groups))),
     ("value_count", ColumnAccessor::Integer(|r| Some(r.disclosure.as_ref()?.value_count))),
     ("digests", ColumnAccessor::Text(|r| r.disclosure.as_ref()?.digests.as_deref())),
@@ -94,6 +94,9 @@ const COLUMNS: &[(&str, ColumnAccessor)] = &[
     ("opened_max", ColumnAccessor::Integer(|r| Some(clamp_count(r.server_sessions.as_ref()?.opened_max)))),
     ("is_last", ColumnAccessor::Flag(|r| Some(r.server_sessions.as_ref()?.is_last))),
     ("rows_changed", ColumnAccessor::Text(|r| r.rows_changed.as_deref())),
+    ("flow_source", ColumnAccessor::Text(|r| Some(&r.flow.as_ref()?.source))),
+    ("flow_target", ColumnAccessor::Text(|r| Some(&r.flow.as_ref()?.target))),
+    ("labels", ColumnAccessor::Text(|r| r.labels.as_deref())),
 ];
 
 /// The column that holds the canonical bytes.

@@ -7,11 +7,13 @@ use serde_json::Value;
 use writ_audit::bypass_detection::{ServerDatabase, ServerSessions};
 use writ_audit::disclosure::{Disclosure, DisclosureSource};
 use writ_audit::facts::RecordedFacts;
+use writ_audit::lineage::{FlowEnds, FlowRecord};
 use writ_audit::record::{
     BindValue, BindValues, ConnectionRefused, ControlEvent, Intent, LakeQuery, Outcome, Record,
     RecordBody, RelationUse, SessionClosed, SessionOpened, SessionProfile, SourceStarted,
     StatementProfile, TextValue,
 };
+use writ_model::delegation::RUN_ID_PREFIX;
 use writ_model::ids::PrincipalId;
 use writ_model::time::Timestamp;
 
@@ -150,6 +152,10 @@ pub struct RecordRow {
     pub disclosure: Option<Box<DisclosureColumns>>,
     /// A reading of a server's session counter.
     pub server_sessions: Option<Box<ServerSessions>>,
+    /// A flow of sensitive data.
+    pub flow: Option<Box<FlowEnds>>,
+    /// The labels of a run, as a JSON object.
+    pub labels: Option<String>,
 }
 
 /// The columns that only a disclosure has.
@@ -241,6 +247,7 @@ impl RecordRow {
                 row.server_sessions = Some(Box::new(body.clone()));
             }
             RecordBody::Disclosure(body) => row.fill_disclosure(body),
+            RecordBody::Flow(body) => row.fill_flow(body),
             RecordBody::ServerRoles(body) => row.fill_database_and_reason(&body.target, body),
         }
 
@@ -338,6 +345,30 @@ impl RecordRow {
         }));
     }
 
+    fn fill_flow(&mut self, FlowRecord { statement, session, flow }: &FlowRecord) {
+        self.fill_session(session);
+        self.statement_id = Some(statement.to_string());
+        self.reason = Some(flow.kind.as_str().to_owned());
+        self.flow = Some(Box::new(flow.clone()));
+    }
+
+    /// Extracts the start or the end of a run from an event about its token. The events of other tokens fill nothing.
+    fn fill_run_event(&mut self, payload: &Value) {
+        let text = |path: &str| first_text_at(payload, &[path]);
+        let id = first_text_at(payload, &["/token/delegation/id", "/id"]);
+        if !id.as_ref().is_some_and(|id| id.starts_with(&format!("{RUN_ID_PREFIX}-"))) {
+            return;
+        }
+
+        self.delegation_id = id;
+        self.purpose = text("/token/delegation/job");
+        self.principal = text("/token/principal");
+        self.environment =
+            text("/token/audience").and_then(|it| Some(it.strip_prefix("edge/")?.to_owned()));
+        self.labels = payload.pointer("/token/delegation/labels").map(Value::to_string);
+        self.reason = payload.pointer("/exit_status").map(Value::to_string);
+    }
+
     fn fill_facts(&mut self, body: &RecordedFacts) {
         self.facts = Some(hex::encode(body.digest().0));
         // Serializing strings and numbers cannot fail.
@@ -421,6 +452,11 @@ impl RecordRow {
             && let Ok(payload) = serde_json::from_str::<Value>(payload)
         {
             self.fill_approval_event(&payload);
+        }
+        if ["token_issued", "token_revoked", "run_ended"].contains(&kind.as_str())
+            && let Ok(payload) = serde_json::from_str::<Value>(payload)
+        {
+            self.fill_run_event(&payload);
         }
     }
 

@@ -1,5 +1,6 @@
 //! `writ agent`: starts, lists and stops delegations.
 
+pub(crate) mod jobs;
 pub(crate) mod mcp;
 pub(crate) mod program;
 
@@ -41,7 +42,7 @@ fn delegation_request(
             rows_changed: terms.max_rows_changed,
             statements: terms.max_statements,
         }),
-        oauth_binding: String::new(),
+        ..Default::default()
     }
 }
 

@@ -43,14 +43,8 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
     let duration = format_duration(args.valid_ms);
     print_note(&format!("{agent} acts for {person} in {environment} for {duration} ({id})"));
 
-    // If a statement is held for approval, the program is told in a SQL notice, which most programs
-    // do not show. So we print this delegation's requests while the program runs.
-    let delegation_id = id.clone();
-    let _announcer = announce::spawn_approval_announcer(settings, move |request| {
-        request.delegation == delegation_id
-    });
-
-    let status = run_delegated_program(settings, &mut admin, &delegation, &reply.token, args).await;
+    let program = DelegatedProgram { command: &args.command, edge: args.edge.as_deref() };
+    let status = program.run(settings, &mut admin, &delegation, &reply.token).await;
 
     // `--keep` leaves the delegation active, unless the program could not be run.
     let should_end = !args.keep || status.is_err();
@@ -84,8 +78,12 @@ async fn build_environment(
         ("WRIT_TOKEN", token.to_owned()),
     ]);
 
-    // An MCP server is optional, so failing to find one is not an error.
-    if let Ok(url) = find_mcp_url(admin, Some(&delegation.environment)).await {
+    // Only an agent can use an MCP server, and failing to find one is not an error.
+    if !delegation.job.is_empty() {
+        environment
+            .variables
+            .extend([("WRIT_JOB", delegation.job.clone()), ("WRIT_RUN", delegation.id.clone())]);
+    } else if let Ok(url) = find_mcp_url(admin, Some(&delegation.environment)).await {
         environment.variables.push(("WRIT_MCP_URL", url));
     }
 
@@ -173,22 +171,39 @@ fn escalating_signals(stop: impl Future<Output = ()>) -> impl futures::Stream<It
     })
 }
 
-/// Runs the agent's program with the delegation's `token`, until it exits.
-async fn run_delegated_program(
-    settings: &ClientSettings,
-    admin: &mut AdminClient,
-    delegation: &v1::Delegation,
-    token: &str,
-    args: &RunAgent,
-) -> Result<ExitStatus> {
-    let ProgramEnvironment { variables, directories: _directories } =
-        build_environment(settings, admin, delegation, token, args.edge.as_deref()).await?;
+/// The program of an agent or a run.
+pub(super) struct DelegatedProgram<'a> {
+    pub(super) command: &'a [OsString],
+    /// The edge that the user has chosen.
+    pub(super) edge: Option<&'a str>,
+}
 
-    let status = supervise_child_process(&args.command, variables, std::future::pending()).await;
-    status.map_err(|error| {
-        let program = args.command.first().map(|name| name.to_string_lossy()).unwrap_or_default();
-        Failure::other(format!("could not run {program}: {error}"))
-    })
+impl DelegatedProgram<'_> {
+    /// Runs the program with the delegation's `token`, until it exits.
+    pub(super) async fn run(
+        &self,
+        settings: &ClientSettings,
+        admin: &mut AdminClient,
+        delegation: &v1::Delegation,
+        token: &str,
+    ) -> Result<ExitStatus> {
+        // If a statement is held for approval, the program is told in a SQL notice, which most programs
+        // do not show. So we print this delegation's requests while the program runs.
+        let delegation_id = delegation.id.clone();
+        let _announcer = announce::spawn_approval_announcer(settings, move |request| {
+            request.delegation == delegation_id
+        });
+
+        let ProgramEnvironment { variables, directories: _directories } =
+            build_environment(settings, admin, delegation, token, self.edge).await?;
+
+        let status = supervise_child_process(self.command, variables, std::future::pending()).await;
+        status.map_err(|error| {
+            let program =
+                self.command.first().map(|name| name.to_string_lossy()).unwrap_or_default();
+            Failure::other(format!("could not run {program}: {error}"))
+        })
+    }
 }
 
 /// Ends a delegation over a new connection, because the person's token may have expired.

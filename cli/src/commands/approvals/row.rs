@@ -109,7 +109,7 @@ fn approval_details(approval: &v1::Approval) -> Value {
 }
 
 fn touched_column_json(c: v1::TouchedColumn) -> Value {
-    let holds = if c.tag.is_empty() { "harmless".to_owned() } else { c.tag };
+    let holds = if c.tag.is_empty() { "no tag".to_owned() } else { c.tag };
     let name = format!("{}.{}.{}", c.schema, c.relation, c.column);
     json!({ "column": name, "holds": holds, "written": c.written })
 }

@@ -56,6 +56,7 @@ pub(super) async fn show_classifications(
 fn classification_row(classification: v1::ColumnClassification) -> Value {
     let source = match classification.source() {
         v1::ClassificationSource::Override => "a person",
+        _ if writ_model::flow::is_inheritance_reason(&classification.reason) => "a flow",
         _ => "detection",
     };
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use writ_model::config::PolicyFile;
 use writ_policy::Policies;
+use writ_policy::declarations::{DECLARED_FILE, read_declarations, with_declarations};
 use writ_proto::v1;
 
 use crate::client::AdminClient;
@@ -73,12 +74,36 @@ pub(crate) async fn fetch_active(admin: &mut AdminClient) -> Result<Vec<PolicyFi
         .collect())
 }
 
-/// Reads `paths`, or returns the files in force if there are none.
-pub(super) async fn read_or_fetch_active(
+/// Adds the rules of the declarations in force to `files`, which replace only the rules that people have written.
+pub(super) async fn keep_active_declarations(
+    admin: &mut AdminClient,
+    files: Vec<PolicyFile>,
+) -> Result<Vec<PolicyFile>> {
+    keep_declarations(files, &fetch_active(admin).await?)
+}
+
+/// Like [`keep_active_declarations`], with the files that are `in_force`.
+pub(super) fn keep_declarations(
+    files: Vec<PolicyFile>,
+    in_force: &[PolicyFile],
+) -> Result<Vec<PolicyFile>> {
+    if files.iter().any(|file| file.name == DECLARED_FILE) {
+        return Ok(files);
+    }
+    let declarations = read_declarations(in_force);
+    with_declarations(&files, &declarations).map_err(|error| Failure::other(error.to_string()))
+}
+
+/// Reads `paths` and adds the declarations in force, or returns the files in force if there are no paths.
+pub(crate) async fn read_or_fetch_active(
     admin: &mut AdminClient,
     paths: &[PathBuf],
 ) -> Result<Vec<PolicyFile>> {
-    if paths.is_empty() { fetch_active(admin).await } else { read(paths) }
+    if paths.is_empty() {
+        fetch_active(admin).await
+    } else {
+        keep_active_declarations(admin, read(paths)?).await
+    }
 }
 
 #[cfg(test)]

@@ -126,7 +126,9 @@ fn read_labelled_files(history: &PolicyHistory, name: &str) -> Result<(String, V
         let files = version_files(history, number)?.to_vec();
         return Ok((format!("version {number}"), files));
     }
-    let files = files::read(&[name.into()])?;
+
+    let in_force = version_files(history, history.current_version())?;
+    let files = files::keep_declarations(files::read(&[name.into()])?, in_force)?;
     Ok((name.to_owned(), files))
 }
 

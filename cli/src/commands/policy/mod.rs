@@ -8,7 +8,7 @@ mod installation;
 mod names;
 mod observe;
 pub(crate) mod plan;
-mod report;
+pub(crate) mod report;
 pub(crate) mod safe_views;
 mod snapshot;
 mod suggest;
@@ -160,23 +160,22 @@ fn add_unknown_names_hint(mut unknown: Vec<String>) -> Vec<String> {
     unknown
 }
 
-/// Reads and validates a policy set that is about to be applied. `declared` has the names that the
+/// Validates a policy set that is about to be applied. `declared` has the names that the
 /// same change creates.
-pub(crate) async fn read_and_validate_policies(
+pub(crate) async fn validate_policies(
     settings: &ClientSettings,
-    paths: &[PathBuf],
+    files: &[PolicyFile],
     declared: &[(writ_policy::ReferenceKind, String)],
     allow_unknown: bool,
-) -> Result<Vec<PolicyFile>> {
-    let files = files::read(paths)?;
-    let policies = files::compile(&files)?;
+) -> Result<()> {
+    let policies = files::compile(files)?;
     for warning in policies.warnings() {
         print_note(&format!("warning: {warning}"));
     }
 
     let mut admin = client::connect(settings).await?;
     let unknown_names =
-        names::find_unknown_names_online(settings, &mut admin, &files, declared).await?;
+        names::find_unknown_names_online(settings, &mut admin, files, declared).await?;
 
     // A name that does not exist is an error, unless the user expects it to exist later.
     let prefix = if allow_unknown { "warning: " } else { "" };
@@ -189,18 +188,31 @@ pub(crate) async fn read_and_validate_policies(
         ));
     }
 
-    Ok(files)
+    Ok(())
 }
+
+/// The longest that `writ policy apply` waits for edges to check the roles that the policy needs.
+const ROLE_CHECK_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 
 async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<CommandOutcome> {
     let ApplyPolicyArgs { paths, allow_unknown, replaces, approval } = arguments;
-    let files = read_and_validate_policies(settings, &paths, &[], allow_unknown).await?;
+    let files = files::read(&paths)?;
+    validate_policies(settings, &files, &[], allow_unknown).await?;
+
     let mut admin = client::connect(settings).await?;
     let what = format!(
         "{} {} in force",
         pluralize(files.len() as u64, "policy file"),
         if files.len() == 1 { "is" } else { "are" }
     );
+
+    let files = files::keep_active_declarations(&mut admin, files).await?;
+    // An edge that is down must not keep a policy from being applied.
+    let role_check =
+        tokio::time::timeout(ROLE_CHECK_TIME_MAX, plan::find_missing_roles(settings, &files)).await;
+    for warning in role_check.ok().and_then(Result::ok).unwrap_or_default() {
+        print_note(&format!("warning: {warning}"));
+    }
     print_submit_result(
         settings,
         &what,

@@ -28,7 +28,11 @@ const APPROVAL_REPLAY_PERIOD: DurationMs = DurationMs::from_seconds(7 * 24 * 60 
 pub(super) async fn run(settings: &ClientSettings, arguments: &PlanArgs) -> Result<CommandOutcome> {
     let files = match arguments.request.clone() {
         Some(id) => fetch_proposed_files(settings, id).await?,
-        None => files::read(&arguments.paths)?,
+        None => {
+            let files = files::read(&arguments.paths)?;
+            files::keep_active_declarations(&mut crate::client::connect(settings).await?, files)
+                .await?
+        }
     };
     let mut report =
         replay_traffic(settings, &arguments.lake, &files, DurationMs(arguments.since)).await?;
@@ -43,7 +47,7 @@ pub(super) async fn run(settings: &ClientSettings, arguments: &PlanArgs) -> Resu
 
 /// Returns a warning for each database that would refuse sessions under the policy in `files`, because it lacks a role
 /// that its edges may not create.
-async fn find_missing_roles(
+pub(super) async fn find_missing_roles(
     settings: &ClientSettings,
     files: &[PolicyFile],
 ) -> Result<Vec<String>> {

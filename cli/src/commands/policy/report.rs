@@ -47,7 +47,7 @@ impl StatementTally {
 }
 
 /// Returns the start of a statement, on one line.
-pub(super) fn truncate_sql(sql: &str) -> String {
+pub(crate) fn truncate_sql(sql: &str) -> String {
     let line = escape_unprintable(&sql.split_whitespace().collect::<Vec<_>>().join(" "));
     match line.char_indices().nth(EXAMPLE_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &line[..end]),

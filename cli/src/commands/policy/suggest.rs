@@ -12,6 +12,7 @@ use writ_lake_client::traffic::TrafficScope;
 use writ_model::config::{DatabaseEngine, PolicyFile, policy_digest};
 use writ_model::text::pluralize;
 use writ_model::{DurationMs, PrincipalId, StatementFacts, StatementKind};
+use writ_policy::declarations::{Declaration, OWNED_KINDS};
 use writ_policy::entity_id;
 
 use super::report::truncate_sql;
@@ -21,6 +22,9 @@ use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::{print_note, print_result};
 use crate::settings::ClientSettings;
+
+/// The most schemas that a service may have changed for `owns` to be suggested. One with more has a schema for each tenant.
+const OWNED_SCHEMAS_MAX: usize = 4;
 
 /// The statements that one rule is about.
 #[derive(Default)]
@@ -174,10 +178,14 @@ fn observe_mode_statements(
 fn suggest_rules(
     traffic: &RecordedTraffic,
     holds: &BTreeSet<String>,
+    owned: &BTreeSet<String>,
 ) -> BTreeMap<RuleKey, SuggestedRule> {
     // Statements that need the same permission in the same database share one rule.
     let mut rules: BTreeMap<RuleKey, SuggestedRule> = BTreeMap::new();
     for (group, facts) in observe_mode_statements(traffic) {
+        if is_owners_work(facts, owned) {
+            continue;
+        }
         for permission in needed_permissions(group, facts, holds) {
             let key = RuleKey {
                 environment: group.inputs.environment.as_str().to_owned(),
@@ -201,6 +209,55 @@ fn suggest_rules(
     }
 
     rules
+}
+
+/// Returns true if a statement changes only tables and views of the `owned` schemas.
+fn is_owners_work(facts: &StatementFacts, owned: &BTreeSet<String>) -> bool {
+    let changed = facts.changed_schemas();
+    let has_owned_kinds = facts.ddl.kinds.iter().all(|kind| OWNED_KINDS.contains(&kind.as_str()));
+    has_owned_kinds && !changed.is_empty() && changed.iter().all(|schema| owned.contains(*schema))
+}
+
+/// Returns the declaration under which a service owns the schemas in which it has replaced tables.
+///
+/// An application's own schema is left out, and so is a service that needs DDL anywhere else: as an owner, it would be held there.
+fn suggest_ownership(traffic: &RecordedTraffic, databases: &[DatabaseProfile]) -> Declaration {
+    let mut declaration = Declaration::default();
+    for (group, facts) in
+        observe_mode_statements(traffic).filter(|(_, facts)| facts.has_permanent_ddl())
+    {
+        let is_default = |schema: &str| {
+            schema == "public" || databases.iter().any(|it| it.name.as_str() == schema)
+        };
+        let schemas =
+            facts.changed_schemas().into_iter().filter(|it| !it.is_empty() && !is_default(it));
+        declaration.owns.extend(schemas.map(str::to_owned));
+        declaration
+            .databases
+            .insert(format!("{}/{}", group.inputs.environment, group.inputs.database));
+    }
+
+    let all_facts =
+        traffic.groups.iter().filter_map(|group| Some(&traffic.facts_for_group(group)?.0));
+    let mut definitions =
+        all_facts.filter(|facts| facts.has_permanent_ddl() && !facts.ddl.kinds.contains("schema"));
+    let has_many_schemas = declaration.owns.len() > OWNED_SCHEMAS_MAX;
+    if has_many_schemas || !definitions.all(|facts| is_owners_work(facts, &declaration.owns)) {
+        return Declaration::default();
+    }
+    declaration
+}
+
+/// Returns the lines for `writ.yaml` as a Cedar comment, so that the whole output is still a policy file.
+fn describe_ownership(service: &PrincipalId, declaration: &Declaration) -> String {
+    let list =
+        |names: &BTreeSet<String>| Vec::from_iter(names.iter().map(String::as_str)).join(", ");
+    format!(
+        "// {service} manages tables in schemas of its own. Add this to writ.yaml, and run `writ apply`:\n//\n\
+         // access:\n//   {service}:\n//     owns: [{}]\n//     databases: [{}]",
+        list(&declaration.owns),
+        list(&declaration.databases)
+    )
 }
 
 /// Returns true if the statements of `group` create a schema, and were not denied.
@@ -362,11 +419,13 @@ pub(super) async fn run(
     // Derive the rules from the service's recorded statements.
     let scope = TrafficScope::Actor(service);
     let traffic = traffic::load(settings, lake, DurationMs(*since), scope, &[]).await?;
+    let databases = installation::fetch_databases(&mut admin).await?;
+    let declaration = suggest_ownership(&traffic, &databases);
     let mut rules = Vec::new();
-    for (key, rule) in suggest_rules(&traffic, &holds) {
+    for (key, rule) in suggest_rules(&traffic, &holds, &declaration.owns) {
         rules.push(rule.to_cedar(service, &key));
     }
-    if rules.is_empty() {
+    if rules.is_empty() && declaration.owns.is_empty() {
         let count = traffic.groups.iter().map(|group| group.count).sum();
         let statements = pluralize(count, "statement");
         let period = DurationMs(*since).describe();
@@ -377,16 +436,26 @@ pub(super) async fn run(
 
     // With `--templates`, the held changes are also written as template files.
     if let Some(directory) = templates {
-        let mut admin = client::connect(settings).await?;
-        let databases = installation::fetch_databases(&mut admin).await?;
         let count = write_templates_for_holds(&traffic, &databases, service, directory)?;
         print_note(&format!("wrote {} to {}", pluralize(count, "template"), directory.display()));
     }
 
-    let text = format!(
-        "// Rules for the statements that {service} ran in observe mode. Review each one.\n\n{}",
-        rules.join("\n\n")
+    let mut parts = Vec::new();
+    let mut access = json!({});
+    if !declaration.owns.is_empty() {
+        parts.push(describe_ownership(service, &declaration));
+        access[service.to_string()] = json!(declaration);
+    }
+    if !rules.is_empty() {
+        parts.push(format!(
+            "// Rules for the statements that {service} ran in observe mode. Review each one."
+        ));
+        parts.extend(rules.iter().cloned());
+    }
+    print_result(
+        settings.format,
+        &parts.join("\n\n"),
+        &json!({ "access": access, "rules": rules }),
     );
-    print_result(settings.format, &text, &json!({ "rules": rules }));
     Ok(CommandOutcome::Done)
 }

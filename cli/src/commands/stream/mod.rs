@@ -11,10 +11,11 @@ use std::path::Path;
 use receiver::SiemReceiver;
 use serde_json::Value;
 use writ_audit::ocsf::{self, SQL_COLUMN, SQL_LENGTH_COLUMN, TEXT_CHARS_MAX, TIME_COLUMN};
+use writ_audit::open_lineage;
 use writ_node::atomic_file::{self, FileAccess};
 
 use super::audit::{self, INDEX_BEFORE_FIRST, LakeCursor, LakePosition, ReconnectBackoff};
-use crate::args::StreamArgs;
+use crate::args::{StreamArgs, StreamFormat};
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::print_note;
 use crate::planes::wait_for_stop_signal;
@@ -88,7 +89,8 @@ pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Resul
     save_cursor(&stream.cursor, position)?;
     drop(client);
 
-    print_note(&format!("sending statements from record {} on to {receiver}", position.index + 1));
+    let subject = if stream.format == StreamFormat::Ocsf { "statements" } else { "runs" };
+    print_note(&format!("sending {subject} from record {} on to {receiver}", position.index + 1));
     let send_forever = async {
         let mut backoff = ReconnectBackoff::default();
         loop {
@@ -130,15 +132,19 @@ async fn stream_statements(
 
     // If the lake was restored from a copy, `LakeCursor::new` moves back to the first record that
     // has changed. That corrected position is saved at once.
-    let mut cursor = LakeCursor::new(event_columns_query(), *position, &client).await?;
+    let query = match stream.format {
+        StreamFormat::Ocsf => event_columns_query(),
+        StreamFormat::Openlineage => open_lineage::RUN_EVENTS_SQL.to_owned(),
+    };
+    let mut cursor = LakeCursor::new(query, *position, &client).await?;
     *position = cursor.last;
     save_cursor(&stream.cursor, *position)?;
 
     let mut has_sent = false;
     loop {
-        let events = events_from_rows(&cursor.next_rows(&client).await?);
-        for batch in split_into_batches(&events) {
-            if let Err(error) = receiver.send(batch).await {
+        let rows = cursor.next_rows(&client).await?;
+        for (last_index, batch) in build_batches(stream.format, &rows) {
+            if let Err(error) = receiver.send(&batch).await {
                 return Err(Failure::other(format!("{receiver}: {error}")));
             }
             if !has_sent {
@@ -148,10 +154,27 @@ async fn stream_statements(
 
             // The position is saved only after delivery, so that a failure skips no event. The
             // cursor is already past all batches, so the index comes from this batch.
-            let index = last_lake_index(batch).unwrap_or(position.index);
+            let index = last_index.unwrap_or(position.index);
             *position = LakePosition { index, ..cursor.last };
             save_cursor(&stream.cursor, *position)?;
         }
+    }
+}
+
+/// Converts rows of the lake to batches of events, each with the lake index of its last one.
+fn build_batches(format: StreamFormat, rows: &[Value]) -> Vec<(Option<i64>, Vec<Value>)> {
+    match format {
+        StreamFormat::Ocsf => {
+            let events = events_from_rows(rows);
+            split_into_batches(&events)
+                .into_iter()
+                .map(|batch| (last_lake_index(batch), batch.to_vec()))
+                .collect()
+        }
+        StreamFormat::Openlineage => open_lineage::events_from_rows(rows)
+            .into_iter()
+            .map(|(index, event)| (Some(index), vec![event]))
+            .collect(),
     }
 }
 

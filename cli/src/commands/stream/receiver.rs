@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use url::{Position, Url};
 use writ_node::http_client::{self, ProxyUse};
 
-use crate::args::StreamArgs;
+use crate::args::{StreamArgs, StreamFormat};
 use crate::failure::{Failure, Result, chain, file_error};
 
 const SYSLOG_SCHEME: &str = "syslog+tls";
@@ -37,6 +37,7 @@ pub(super) struct SiemReceiver {
     tls: TlsConnector,
     http: reqwest::Client,
     authorization: Option<HeaderValue>,
+    content_type: &'static str,
 }
 
 /// Omits the URL's path, which may contain a secret.
@@ -107,6 +108,14 @@ impl SiemReceiver {
             ));
         }
 
+        let content_type = match stream.format {
+            StreamFormat::Ocsf => "application/x-ndjson",
+            StreamFormat::Openlineage if is_syslog => {
+                return Err(Failure::usage("OpenLineage needs --to https://HOST/PATH"));
+            }
+            StreamFormat::Openlineage => "application/json",
+        };
+
         let tls = tls_config(stream)?;
         let http_builder = http_client::builder(url.as_str(), None, ProxyUse::ForHttps)
             .map_err(|error| Failure::other(error.to_string()))?;
@@ -126,7 +135,7 @@ impl SiemReceiver {
             Some(path) => Some(read_auth_header(path)?),
             None => None,
         };
-        Ok(Self { name, url, tls: Arc::new(tls).into(), http, authorization })
+        Ok(Self { name, url, tls: Arc::new(tls).into(), http, authorization, content_type })
     }
 
     /// Delivers a batch of events. After an error, the batch may or may not have arrived.
@@ -149,7 +158,7 @@ impl SiemReceiver {
 
     async fn send_http(&self, events: &[Value]) -> std::result::Result<(), DeliveryError> {
         let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
-        let request = self.http.post(self.url.clone()).header(CONTENT_TYPE, "application/x-ndjson");
+        let request = self.http.post(self.url.clone()).header(CONTENT_TYPE, self.content_type);
         let request =
             self.authorization.iter().fold(request, |it, value| it.header(AUTHORIZATION, value));
         match request.body(lines).send().await.map_err(http_client::describe_error)?.status() {

@@ -239,8 +239,8 @@ pub(crate) async fn submit_consent(
             environment,
             purpose: form.purpose,
             valid_ms: u64::from(form.hours) * MILLIS_PER_HOUR,
-            budget: None,
             oauth_binding,
+            ..Default::default()
         };
         let reply = user.control_plane_client().start_delegation(delegation).await?.into_inner();
 

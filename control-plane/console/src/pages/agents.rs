@@ -21,14 +21,22 @@ use crate::view::{
     self, DECISIONS, PAGE_ROWS, Page, Tone, badge, input, pluralize, query_url, select, time,
 };
 
-/// Shows the active delegations, and the statements of agents that match `filter`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct JobFilter {
+    job: String,
+}
+
+/// Shows the active delegations, the runs of jobs, and the statements of agents that match `filter`.
 pub(crate) async fn show_agents(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
+    Query(JobFilter { job }): Query<JobFilter>,
 ) -> PageResult {
     let filter = with_default_period(user.now(), filter);
     let reply = user.control_plane_client().list_delegations(v1::Empty {}).await?;
-    let mut delegations = reply.into_inner().delegations;
+    let v1::ListDelegationsReply { mut delegations, runs, .. } = reply.into_inner();
+    let runs_card = super::runs::render_runs(&user, &runs, &job).await;
 
     // A person can be given by id or by name, as `user:dana` or `dana`.
     let person = filter.person.trim();
@@ -49,7 +57,7 @@ pub(crate) async fn show_agents(
     decision_choices.extend(DECISIONS.map(|(name, label, _)| (name, label)));
 
     let content = html! {
-        (view::heading("Agents", "The AI agents that act for people, and what they have done."))
+        (view::heading("Agents", "The AI agents that act for people, the jobs that run, and what they have done."))
         form.filters action="/agents" role="search" {
             (input("Person", "text", "person", &filter.person))
             (select("Decision", "decision", &filter.decision, decision_choices))
@@ -62,6 +70,7 @@ pub(crate) async fn show_agents(
             a.button href="/agents" { "Reset" }
         }
         (delegations_card)
+        (runs_card)
         (statements_card)
     };
     Ok(Page::new("Agents", content))

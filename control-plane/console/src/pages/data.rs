@@ -484,6 +484,8 @@ fn render_column_row(
     };
     let readers_url = column_filter.url("/data/readers");
     let name = render_qualified_column(&column_filter);
+    let path = format!("{}.{}.{}", column.schema, column.relation, column.column);
+    let lineage_url = super::lineage::lineage_url(&filter.database, &path);
 
     // Names can contain dots, so the form identifies a column by a JSON array.
     let column_key = serde_json::json!([column.schema, column.relation, column.column]);
@@ -513,6 +515,7 @@ fn render_column_row(
                     (column.confidence_percent) "% confidence"
                 }
                 small { (Excerpt(&column.reason, REASON_CHARS_MAX)) }
+                @if !column.tag.is_empty() { small { a href=(lineage_url) { "Lineage" } } }
             }
             @if let Some(counts) = reads {
                 @let reader_count = counts.map_or(0, |row| row.number("readers"));

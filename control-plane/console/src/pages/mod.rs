@@ -7,13 +7,16 @@ mod audit;
 pub(crate) mod compliance;
 mod dashboard;
 mod data;
+mod declarations;
 mod disclosures;
 pub(crate) mod home;
 pub(crate) mod inbox;
+mod lineage;
 mod query;
 pub(crate) mod request;
 pub(crate) mod reviews;
 mod rules;
+mod runs;
 mod system;
 
 use std::sync::Arc;
@@ -75,9 +78,15 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         // Agents, policy rules and sensitive columns.
         .route("/agents", get(agents::show_agents))
         .route("/agents/stop", post(agents::stop_delegation))
+        .route("/agents/runs/{id}", get(runs::show_run).post(runs::confirm_columns))
         .route("/rules", get(rules::show_rules))
+        .route(
+            "/rules/access",
+            get(declarations::show_declarations).post(declarations::change_declaration),
+        )
         .route("/data", get(data::show_columns).post(data::tag_columns))
         .route("/data/readers", get(data::show_column_readers))
+        .route("/data/lineage", get(lineage::show_lineage))
         // Principals and their sessions.
         .route("/access", get(access::show_sessions))
         .route("/access/principals", get(access::show_principals))

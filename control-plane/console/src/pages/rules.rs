@@ -95,6 +95,7 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     );
     let content = html! {
         (view::heading("Rules", &description))
+        p { a.button href="/rules/access" { "Declare what a service or a group sees and owns" } }
         (view::render_record_scope_notice(lake.readable_record_scope()))
         @for (runs, template) in suggest_templates(&approvals, &databases) {
             (render_suggestion(runs, &template))

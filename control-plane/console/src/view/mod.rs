@@ -1,6 +1,7 @@
 //! The parts that pages are made of. `maud` escapes every value, and nothing here bypasses that.
 
 pub(crate) mod chart;
+pub(crate) mod graph;
 pub(crate) mod icons;
 pub(crate) mod layout;
 pub(crate) mod sql;

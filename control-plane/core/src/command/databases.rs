@@ -34,6 +34,14 @@ pub enum DatabaseCommand {
         database: DatabaseKey,
         through: Epoch,
     },
+    /// Declares harmless the flows from the program of `job` into these tables and columns, except those that are `kept`.
+    ConfirmDerived {
+        database: DatabaseName,
+        job: writ_model::ids::JobName,
+        names: Vec<String>,
+        kept: Vec<String>,
+        reason: String,
+    },
     OverrideClassification {
         database: DatabaseName,
         column: ColumnRef,

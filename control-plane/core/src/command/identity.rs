@@ -59,6 +59,11 @@ pub enum IdentityCommand {
     RevokeToken {
         id: String,
     },
+    /// Ends a run, and records how its program has exited.
+    EndRun {
+        id: writ_model::DelegationId,
+        exit_status: i32,
+    },
     /// Signs off an access review of the accounts as they were shown.
     Review {
         accounts: Vec<ReviewedAccount>,

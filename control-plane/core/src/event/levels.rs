@@ -40,6 +40,8 @@ impl Event {
             | Self::ClassificationReset { .. }
             | Self::FlowsRecorded { .. }
             | Self::FlowsConfirmed { .. }
+            | Self::FlowsReleased { .. }
+            | Self::RunEnded { .. }
             | Self::FlowsDeclaredHarmless { .. }
             | Self::PoliciesApplied { .. }
             | Self::TokenKeyAdded { .. }

@@ -134,6 +134,16 @@ pub enum Event {
         database: DatabaseKey,
         through: Epoch,
     },
+    /// A deployment's report has found the sources of its new columns, which lose the tags that they had until then.
+    FlowsReleased {
+        database: DatabaseKey,
+        deployment: ApprovalId,
+    },
+    /// The program of a run has exited. The revocation of its token follows.
+    RunEnded {
+        id: writ_model::DelegationId,
+        exit_status: i32,
+    },
     /// Data may take these flows although their targets do not get their tags.
     FlowsDeclaredHarmless {
         database: DatabaseKey,

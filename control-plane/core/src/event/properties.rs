@@ -120,6 +120,7 @@ impl Event {
             | Self::ClassificationReset { .. }
             | Self::FlowsRecorded { .. }
             | Self::FlowsConfirmed { .. }
+            | Self::FlowsReleased { .. }
             | Self::FlowsDeclaredHarmless { .. }
             | Self::PoliciesApplied { .. }
             | Self::TokenKeyAdded { .. }
@@ -147,6 +148,7 @@ impl Event {
             | Self::InvitationWithdrawn { .. }
             | Self::InvitationUsed { .. }
             | Self::TokenIssued { .. }
+            | Self::RunEnded { .. }
             | Self::LogRestored {}
             | Self::ControlNodeInvited { .. }
             | Self::ControlNodeJoined { .. }

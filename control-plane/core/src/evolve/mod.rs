@@ -62,6 +62,7 @@ macro_rules! classification_events {
             | Event::ClassificationReset { .. }
             | Event::FlowsRecorded { .. }
             | Event::FlowsConfirmed { .. }
+            | Event::FlowsReleased { .. }
             | Event::FlowsDeclaredHarmless { .. }
     };
 }
@@ -113,6 +114,7 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::InvitationWithdrawn { hash } => _ = state.credentials.invitations.remove_mut(hash),
         Event::InvitationUsed { .. } => invitation::apply_used(state, envelope),
         Event::TokenIssued { token } => tokens::apply_issued(state, envelope, token),
+        Event::RunEnded { .. } => {}
         Event::TokenRevoked { id, expires_at } => tokens::apply_revoked(state, at, id, *expires_at),
 
         // Identity providers.

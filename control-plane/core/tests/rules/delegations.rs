@@ -20,8 +20,10 @@ fn delegate(world: &World, from: &str, to: &str, purpose: &str, valid_ms: u64) -
         budget: DelegationAmounts::DEFAULT_BUDGET,
         expires_at,
         deployment: None,
+        job: None,
     };
-    let delegation = Some(Box::new(IssuedDelegation { terms, login: None }));
+    let delegation =
+        Some(Box::new(IssuedDelegation { terms, login: None, labels: Default::default() }));
     let principal = id(to);
     let audience = "edge/prod".to_owned();
     let token = IssuedToken { id: "dlg-1".to_owned(), principal, audience, expires_at, delegation };

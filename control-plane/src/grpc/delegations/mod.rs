@@ -2,13 +2,13 @@
 
 pub(crate) mod deployments;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Status;
 use writ_control_core::identity::delegations::IssuedDelegation;
 use writ_control_core::{ControlState, IssuedToken};
 use writ_model::config::resolve_delegated_actor;
-use writ_model::delegation::DelegationUsage;
+use writ_model::delegation::{DelegationUsage, RUN_ID_PREFIX};
 use writ_model::{Delegation, DelegationAmounts, DurationMs, PrincipalId, Timestamp};
 use writ_node::token::{Audience, TokenClaims};
 use writ_proto::v1;
@@ -39,7 +39,7 @@ impl AdminHandler {
         };
         let terms = recorded.terms.clone();
 
-        let actor = resolve_delegated_actor(&*state, &issued.principal, Some(&terms.person))
+        let actor = resolve_delegated_actor(&*state, &issued.principal, terms.acts_for())
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let audience: Audience = issued.audience.parse().map_err(invalid_argument)?;
         let delegation =
@@ -73,24 +73,43 @@ impl AdminHandler {
         now: Timestamp,
     ) -> Result<IssuedToken, Status> {
         let state = self.leader.state();
-        let terms = Delegation {
-            id: parse_id("id", &self.ids.new_id("dlg", now))?,
+        let is_run = !request.job.is_empty();
+        let mut terms = Delegation {
+            id: parse_id("id", &self.ids.new_id(if is_run { RUN_ID_PREFIX } else { "dlg" }, now))?,
             person: caller.id().clone(),
             purpose: request.purpose.trim().to_owned(),
             budget: request.budget.map_or(DelegationAmounts::DEFAULT_BUDGET, Into::into),
             expires_at: now.plus(DurationMs(request.valid_ms)),
             deployment: None,
+            job: None,
         };
 
-        let principal = choose_agent(&state, caller.id(), &request.agent)?;
+        // A run's starter acts for itself. Its records name the job as their purpose.
+        let mut labels = BTreeMap::new();
+        let principal = if is_run {
+            terms.job = Some(parse_id("job", &request.job)?);
+            terms.purpose.clone_from(&request.job);
+            terms.budget = DelegationAmounts::default();
+            for label in &request.labels {
+                let (name, value) = label
+                    .split_once('=')
+                    .ok_or_else(|| invalid_argument("write each label as NAME=VALUE"))?;
+                labels.insert(name.to_owned(), value.to_owned());
+            }
+            caller.id().clone()
+        } else {
+            choose_agent(&state, caller.id(), &request.agent)?
+        };
+
         let environment = self.choose_environment(&state, caller, &request.environment)?;
-        let login = caller.login_id().map(str::to_owned);
+        let login = if is_run { Some(caller.token_id()) } else { caller.login_id() };
+        let login = login.map(str::to_owned);
         Ok(IssuedToken {
             id: terms.id.to_string(),
             principal,
             audience: format!("edge/{environment}"),
             expires_at: terms.expires_at,
-            delegation: Some(Box::new(IssuedDelegation { terms, login })),
+            delegation: Some(Box::new(IssuedDelegation { terms, login, labels })),
         })
     }
 
@@ -109,7 +128,7 @@ impl AdminHandler {
         let known: Vec<String> = self.accessible_environments(state, caller).into_iter().collect();
         match known.as_slice() {
             [] => Err(Status::failed_precondition(format!(
-                "{} may not connect to any database, so an agent could not either",
+                "{} may not connect to any database, so an agent or a run could not either",
                 caller.id()
             ))),
             [only] if wanted.is_empty() => Ok(only.clone()),
@@ -166,7 +185,8 @@ impl AdminHandler {
             agents = to_strings(enabled_agents);
         }
 
-        v1::ListDelegationsReply { delegations, agents, endpoints }
+        let (delegations, runs) = delegations.into_iter().partition(|it| it.job.is_empty());
+        v1::ListDelegationsReply { delegations, runs, agents, endpoints }
     }
 }
 
@@ -212,5 +232,6 @@ fn delegation_to_proto(
         tags_read: to_strings(&usage.has_read),
         started_at_micros: started_at.0,
         expires_at_micros: terms.expires_at.0,
+        job: terms.job.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }

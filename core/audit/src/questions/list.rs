@@ -359,6 +359,25 @@ ORDER BY statements DESC, agent
 LIMIT {limit}",
     },
     AuditQuestion {
+        name: "runs",
+        group: PEOPLE_TOPIC,
+        title: "Which runs of a job read sensitive data unmasked?",
+        parameters: &[QuestionParameter::optional_text("job"), DATABASE, SINCE, UNTIL, LIMIT],
+        sql: "
+SELECT purpose AS job, delegation_id AS run, access.actor_user, min(access.time) AS first,
+  string_agg(DISTINCT schema_name || '.' || relation_name || '.' || column_name, ', '
+    ORDER BY schema_name || '.' || relation_name || '.' || column_name) AS columns
+FROM access JOIN sessions ON sessions.session_id = access.session_id
+WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND NOT masked AND delegation_id LIKE 'run-%'
+  AND purpose = {job}
+  AND access.database = {database}
+  AND access.time >= {since}
+  AND access.time < {until}
+GROUP BY purpose, delegation_id, access.actor_user
+ORDER BY first DESC, run
+LIMIT {limit}",
+    },
+    AuditQuestion {
         name: "addresses",
         group: PEOPLE_TOPIC,
         title: "Who connected from a new address?",
@@ -509,7 +528,7 @@ LIMIT {limit}",
         sql: "
 SELECT time, actor, kind, payload
 FROM control_events
-WHERE kind NOT LIKE 'approval_%' AND kind NOT LIKE 'node_%' AND kind NOT IN ('classification_detected', 'flows_confirmed')
+WHERE kind NOT LIKE 'approval_%' AND kind NOT LIKE 'node_%' AND kind NOT IN ('classification_detected', 'flows_confirmed', 'flows_released', 'run_ended')
   AND actor = {person}
   AND time >= {since}
   AND time < {until}

@@ -278,7 +278,7 @@ mod tests {
     #[test]
     fn questions_have_unique_names_and_placeholders_match_their_parameters() {
         let mut names: Vec<&str> = QUESTIONS.iter().map(|question| question.name).collect();
-        assert_eq!(names.len(), 25);
+        assert_eq!(names.len(), 26);
         assert_eq!(find("7").map(|question| question.name), Ok(names[6]));
         names.sort_unstable();
         names.dedup();

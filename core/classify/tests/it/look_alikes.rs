@@ -164,3 +164,13 @@ fn harmless_columns_with_sensitive_sounding_names_are_not_tagged() {
     assert_untagged("gift_card_number", "text", rows(|n| n.digits(16)));
     assert_untagged("ip", "text", strings(&["patent", "trademark", "licence"]));
 }
+
+#[test]
+fn the_state_of_a_data_loader_is_tagged_only_for_its_contents() {
+    let tag = |table, value| tag_of(&column(table, "schema", "text", strings(&[value])));
+    let definition = r#"{"columns": {"email": {"data_type": "text"}}}"#;
+
+    assert!(tag("documents", definition).is_some());
+    assert_eq!(tag("_dlt_version", definition), None);
+    assert!(tag("_dlt_version", r#"{"last_value": "ann.lee@example.com"}"#).is_some());
+}

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use writ_model::approval::impact::{DownstreamCopy, Impact};
 use writ_model::flow::{ALL_COLUMNS, FlowStatus, RecordedFlow};
-use writ_model::{ColumnRef, Relation, Tag};
+use writ_model::{Catalog, ColumnRef, Relation, Tag};
 
 use crate::sensitivity::column_ref;
 
@@ -39,6 +40,38 @@ impl KnownFlows {
                 && recorded.flow.fills_column(&column.column)
                 && !is_spared
         })
+    }
+
+    /// Adds to `impact` the columns in `catalog` that were filled from its written tables, also through tables that are gone.
+    pub(crate) fn add_downstream_copies(&self, catalog: &Catalog, impact: &mut Impact) {
+        let mut targets: HashMap<&ColumnRef, Vec<&ColumnRef>> = HashMap::new();
+        for RecordedFlow { flow, .. } in self.0.values().flat_map(HashMap::values).flatten() {
+            targets.entry(&flow.source).or_default().push(&flow.target);
+        }
+
+        let written: BTreeSet<String> =
+            impact.writes.iter().map(|write| write.table.clone()).collect();
+        let is_written = |column: &&&ColumnRef| {
+            written.contains(&format!("{}.{}", column.schema, column.relation))
+        };
+        for source in targets.keys().filter(is_written) {
+            let mut seen = BTreeSet::from([*source]);
+            let mut pending = vec![*source];
+            while let Some(column) = pending.pop() {
+                let unseen =
+                    targets.get(column).into_iter().flatten().filter(|it| seen.insert(**it));
+                pending.extend(unseen);
+
+                if column != *source && catalog.relation(&column.schema, &column.relation).is_some()
+                {
+                    impact.downstream.insert(DownstreamCopy {
+                        column: column.to_string(),
+                        source: source.to_string(),
+                    });
+                }
+            }
+        }
+        impact.truncate();
     }
 
     /// Adds the tags that the columns of `relation` have inherited.

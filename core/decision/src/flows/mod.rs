@@ -5,6 +5,7 @@
 //! existing column that lacks the tag is an *exposure*, and waits for a person's decision.
 
 mod known;
+mod programs;
 mod rows;
 mod scope;
 mod session;
@@ -14,6 +15,6 @@ mod trace;
 pub(crate) use known::KnownFlows;
 pub use rows::{Row, RowColumn, Sources};
 pub use scope::Scope;
-pub use session::{ColumnBaseline, SessionFlowState};
+pub use session::{ColumnBaseline, RunColumns, SessionFlowState};
 pub use settle::{StatementFlows, hold_exposures};
 pub use trace::{FlowContext, FlowTrace, TableName, ValueForm};

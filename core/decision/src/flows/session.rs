@@ -1,9 +1,10 @@
 //! What a session's earlier statements mean for the flows of its later ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
+use writ_model::flow::ALL_COLUMNS;
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
 use super::rows::Sources;
@@ -13,6 +14,9 @@ use super::trace::{TableName, TableShape};
 const RETAINED_COLUMNS_MAX: usize = 16_384;
 /// The most temporary tables whose columns are remembered.
 const SHAPES_MAX: usize = 1_024;
+
+/// The most columns that are remembered for a run. Further ones count as existing.
+const RUN_COLUMNS_MAX: usize = 50_000;
 
 /// The columns that existed when a deployment started, by their table's OID, their number and their name.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -37,6 +41,31 @@ impl ColumnBaseline {
     pub fn contains(&self, table: &Relation, column: &Column) -> bool {
         self.0.contains(&(table.oid, column.number, column.name.clone()))
     }
+
+    /// Returns true if the column existed, under any name.
+    pub(super) fn has_number(&self, table: &Relation, column: &Column) -> bool {
+        let next = self.0.range((table.oid, column.number, String::new())..).next();
+        next.is_some_and(|(oid, number, _)| *oid == table.oid && *number == column.number)
+    }
+}
+
+/// The columns that one run has created through this edge, by name. Its sessions share them.
+#[derive(Debug, Default)]
+pub struct RunColumns(Mutex<BTreeSet<ColumnRef>>);
+
+impl RunColumns {
+    pub(super) fn contains(&self, column: &ColumnRef) -> bool {
+        let columns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        columns.contains(column)
+            || columns.contains(&ColumnRef { column: ALL_COLUMNS.to_owned(), ..column.clone() })
+    }
+
+    fn add(&self, created: &BTreeSet<ColumnRef>) {
+        let mut columns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if columns.len() < RUN_COLUMNS_MAX {
+            columns.extend(created.iter().cloned());
+        }
+    }
 }
 
 /// What one statement leaves in its session.
@@ -58,6 +87,8 @@ pub struct SessionFlowState {
     pub(super) merged_sources: Sources,
     /// The columns from before the session's deployment, if it has one. All others count as new.
     pub baseline: Option<Arc<ColumnBaseline>>,
+    /// The columns that the session's run has created, if it has one. They count as new.
+    pub run: Option<Arc<RunColumns>>,
 }
 
 impl SessionFlowState {
@@ -68,6 +99,7 @@ impl SessionFlowState {
             retained: RetainedValues { sources: BTreeMap::new(), shapes: BTreeMap::new() },
             merged_sources: Sources::NONE,
             baseline: None,
+            run: None,
         };
         &EMPTY
     }
@@ -81,6 +113,9 @@ impl SessionFlowState {
     /// Remembers what a statement leaves in the session. Returns true if that can change later decisions.
     pub fn note_forwarded(&mut self, flows: &super::StatementFlows) -> bool {
         let RetainedValues { sources, shapes } = &flows.retained;
+        if let Some(run) = &self.run {
+            run.add(&flows.created);
+        }
 
         if self.retained.shapes.len() + shapes.len() > SHAPES_MAX {
             self.retained.shapes.clear();

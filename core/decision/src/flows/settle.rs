@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use writ_model::facts::TEMPORARY_SCHEMA;
 use writ_model::flow::{
-    ALL_COLUMNS, ColumnFlow, EXPOSURE_RULE, FlowStatus, OBSERVED_EXPOSURE_RULE, RecordedFlow,
-    describe_flows,
+    ALL_COLUMNS, ColumnFlow, EXPOSURE_RULE, FlowKind, FlowStatus, OBSERVED_EXPOSURE_RULE,
+    RecordedFlow, describe_flows, is_deployment_source,
 };
 use writ_model::{ColumnRef, Decision, Denial, DurationMs, HoldTerms, Tag, Verdict};
 use writ_policy::session::PolicyContext;
 
+use super::programs::kind_of_stored_flow;
 use super::rows::Sources;
 use super::session::RetainedValues;
 use super::trace::{FlowContext, FlowTrace, StoredValues};
@@ -29,14 +30,56 @@ pub struct StatementFlows {
     pub exposures: Vec<ColumnFlow>,
     /// The renames that would give a column that is masked for the principal a name that is known as harmless.
     unmasking_renames: Vec<ColumnFlow>,
+    /// All flows of the statement, for the audit log.
+    pub lineage: BTreeSet<(FlowKind, ColumnFlow)>,
+    /// The tags of the values that the session's run or deployment receives unmasked for the first time.
+    pub returned_tags: BTreeSet<Tag>,
+    /// The columns that the statement creates, if it belongs to a run.
+    pub(super) created: BTreeSet<ColumnRef>,
+    pub(super) depends_on_literal: bool,
     pub(super) retained: RetainedValues,
 }
 
 impl StatementFlows {
+    /// Returns true if the flows need only be recorded, so that the decision can be used for the same SQL again.
+    #[must_use]
+    pub fn is_repeatable(&self) -> bool {
+        let Self {
+            unpublished,
+            exposures,
+            unmasking_renames,
+            lineage: _,
+            returned_tags,
+            created,
+            depends_on_literal,
+            retained,
+        } = self;
+        [unpublished, exposures, unmasking_renames].iter().all(|flows| flows.is_empty())
+            && returned_tags.is_empty()
+            && created.is_empty()
+            && !depends_on_literal
+            && *retained == RetainedValues::default()
+    }
+
+    /// Returns true if a run may have put sensitive values that it has read into the statement.
+    #[must_use]
+    pub fn may_have_program_values(&self) -> bool {
+        self.lineage.iter().any(|(kind, _)| matches!(kind, FlowKind::Derived | FlowKind::Possible))
+    }
+
+    /// Adds a flow to those for the audit log. The tags from a deployment's program last only until its end, and are left out.
+    pub(super) fn add_to_lineage(&mut self, kind: FlowKind, flow: ColumnFlow) {
+        if !is_deployment_source(&flow.source) && !is_deployment_source(&flow.target) {
+            self.lineage.insert((kind, flow));
+        }
+    }
+
     /// Adds the flows of a prepared statement that this one runs.
     pub fn add(&mut self, other: &Self) {
         self.unpublished.extend_from_slice(&other.unpublished);
         self.exposures.extend_from_slice(&other.exposures);
+        self.lineage.extend(other.lineage.iter().cloned());
+        self.returned_tags.extend(other.returned_tags.iter().cloned());
         for (column, sources) in &other.retained.sources {
             self.retained.sources.entry(column.clone()).or_default().add(sources);
         }
@@ -52,12 +95,17 @@ impl StatementFlows {
 }
 
 impl FlowTrace<'_> {
-    /// Ends the trace. Returns `None` if the statement needs nothing, as a repeated one does.
+    /// Ends the trace. Returns `None` if the statement moves no sensitive data.
     #[must_use]
-    pub fn finish(self) -> Option<StatementFlows> {
+    pub fn finish(mut self) -> Option<StatementFlows> {
         let context = self.context;
         let earlier = &context.session.retained;
         let mut flows = StatementFlows::default();
+        self.settle_returned_values(&mut flows);
+        self.store_program_values(&mut flows);
+        if context.session.run.is_some() {
+            flows.created = self.created;
+        }
 
         for (target, StoredValues { sources, is_new }) in self.stored {
             if target.schema != TEMPORARY_SCHEMA {
@@ -128,6 +176,11 @@ fn settle_column(
     }
     tags.extend(inherited.iter().flat_map(|recorded| &recorded.flow.tags));
 
+    // A tag that the column only has from a program ends with a confirmation, so it covers no other flow.
+    let mut provisional = tags.clone();
+    provisional.retain(|tag| !known.program_sources(target, tag).is_empty());
+    tags.retain(|tag| !provisional.contains(tag));
+
     for (source, source_tags) in sources.iter() {
         if source == target && !is_new {
             continue;
@@ -138,14 +191,18 @@ fn settle_column(
             source: source.clone(),
             tags: source_tags.clone(),
         };
+        flows.add_to_lineage(kind_of_stored_flow(&flow), flow.clone());
+
         let of_table = known.flows.of_table(&target.schema, &target.relation);
         let is_recorded = of_table.iter().any(|recorded| recorded.flow.covers(&flow));
+        let is_masked_already =
+            source_tags.iter().all(|tag| tags.contains(tag) || provisional.contains(tag));
 
         if is_recorded || source_tags.iter().all(|tag| tags.contains(tag)) {
             let pending = inherited.iter().filter(|it| it.status == FlowStatus::Pending);
             let needed = pending.filter(|it| !it.flow.tags.is_disjoint(source_tags));
             flows.unpublished.extend(needed.map(|recorded| recorded.flow.clone()));
-        } else if is_new && !known.has_harmless_override(target) {
+        } else if (is_new || is_masked_already) && !known.has_harmless_override(target) {
             flows.unpublished.push(flow);
         } else {
             flows.exposures.push(flow);

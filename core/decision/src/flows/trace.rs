@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use writ_model::facts::TEMPORARY_SCHEMA;
 use writ_model::flow::{ALL_COLUMNS, is_inherited_tag, is_same_column_name};
 use writ_model::{
-    Catalog, Column, ColumnMasks, ColumnRef, MaskKind, Relation, RelationKind, StatementFacts, Tag,
+    Catalog, Column, ColumnMasks, ColumnRef, DelegatedContext, MaskKind, Relation, RelationKind,
+    StatementFacts, Tag,
 };
 
 use super::rows::{Row, Sources};
@@ -76,6 +77,8 @@ pub struct FlowContext<'a> {
     pub masks: &'a ColumnMasks,
     /// The state of the session.
     pub session: &'a SessionFlowState,
+    /// The session's delegation, deployment or run, with the tags that it has read.
+    pub delegated: Option<&'a DelegatedContext>,
 }
 
 impl FlowContext<'_> {
@@ -156,21 +159,44 @@ impl FlowContext<'_> {
                 continue;
             }
 
-            let tags = self.sensitive.tags(&column_ref(relation, column));
-            for tag in tags.iter().filter(|tag| is_inherited_tag(tag)) {
-                sources.add_tag(&column_ref(named, column), tag);
+            let holder = column_ref(relation, column);
+            for tag in self.sensitive.tags(&holder).iter().filter(|tag| is_inherited_tag(tag)) {
+                // A program's copy of a column that only may derive from its own data is confirmed, or released, with
+                // that column. Nobody else's copy may use the program's confirmations.
+                let programs = self.known.program_sources(&holder, tag);
+                match programs.as_slice() {
+                    [program] if mask.is_none() && self.program().as_ref() == Some(program) => {
+                        sources.add_tag(program, tag)
+                    }
+                    _ => sources.add_tag(&column_ref(named, column), tag),
+                }
             }
         }
         sources
     }
 
-    /// Returns true if the session's transaction or deployment has created the column.
+    /// Returns true if the session's transaction, run or deployment has created the column, or the deployment has renamed it.
     fn is_new_column(&self, table: &Relation, column: &Column) -> bool {
-        let committed = self.committed.relation_by_oid(table.oid);
-        let is_committed =
-            committed.is_some_and(|it| it.columns.iter().any(|old| old.number == column.number));
         let baseline = self.session.baseline.as_ref();
-        !is_committed || baseline.is_some_and(|baseline| !baseline.contains(table, column))
+        let is_renamed =
+            baseline.is_some_and(|it| it.has_number(table, column) && !it.contains(table, column));
+        is_renamed || self.is_created_column(table, column)
+    }
+
+    /// Returns true if the session's transaction, run or deployment has created the column. A tag on a partition masks its
+    /// parents, so their columns must be new too.
+    pub(super) fn is_created_column(&self, table: &Relation, column: &Column) -> bool {
+        self.relation_and_ancestors(table).into_iter().all(|holder| {
+            let Some(column) = holder.column(&column.name) else { return true };
+            let committed = self.committed.relation_by_oid(holder.oid);
+            let is_committed = committed
+                .is_some_and(|it| it.columns.iter().any(|old| old.number == column.number));
+
+            let SessionFlowState { baseline, run, .. } = self.session;
+            !is_committed
+                || baseline.as_ref().is_some_and(|baseline| !baseline.has_number(holder, column))
+                || run.as_ref().is_some_and(|run| run.contains(&column_ref(holder, &column.name)))
+        })
     }
 }
 
@@ -257,6 +283,14 @@ pub struct FlowTrace<'a> {
     pub(super) has_renames: bool,
     /// The columns of the views that the query string writes through.
     written_views: BTreeMap<TableName, Row>,
+    /// The parents of the partitions that the query string has created.
+    parents: BTreeMap<TableName, TableName>,
+    /// The permanent columns that the query string has created. The name is [`ALL_COLUMNS`] where it is not known.
+    pub(super) created: BTreeSet<ColumnRef>,
+    /// The sources of the values that the client receives.
+    pub(super) returned: Sources,
+    /// True if the same SQL with other literals could return sensitive values.
+    pub(super) depends_on_literal: bool,
 }
 
 impl<'a> FlowTrace<'a> {
@@ -269,6 +303,10 @@ impl<'a> FlowTrace<'a> {
             changed: BTreeMap::new(),
             has_renames: false,
             written_views: BTreeMap::new(),
+            parents: BTreeMap::new(),
+            created: BTreeSet::new(),
+            returned: Sources::default(),
+            depends_on_literal: false,
         }
     }
 
@@ -360,6 +398,10 @@ impl<'a> FlowTrace<'a> {
             return;
         }
 
+        if let Some(parent) = self.parents.get(table).cloned() {
+            return self.store(&parent, column, sources);
+        }
+
         let catalog = self.context.catalog;
         let relation = catalog.relation(&table.schema, &table.name);
         if !self.changed.contains_key(table)
@@ -427,7 +469,7 @@ impl<'a> FlowTrace<'a> {
         }
     }
 
-    fn add_stored(&mut self, target: ColumnRef, sources: &Sources, is_new: bool) {
+    pub(super) fn add_stored(&mut self, target: ColumnRef, sources: &Sources, is_new: bool) {
         let stored = self
             .stored
             .entry(target)
@@ -463,6 +505,28 @@ impl<'a> FlowTrace<'a> {
     /// Records a new table with the columns and the values of `row`. If the name `is_taken`, the statement will fail or do
     /// nothing, unless the catalog is behind. The existing table then counts as written.
     pub fn create_table(&mut self, table: &TableName, row: &Row, is_taken: bool) {
+        self.put_table(table, row, is_taken);
+        if is_taken || table.is_temporary() {
+            return;
+        }
+
+        let shape = self.shape_of(table);
+        self.created.extend(shape.columns.iter().map(|column| table.column(&column.name)));
+        if !shape.is_exact {
+            self.created.insert(table.column(ALL_COLUMNS));
+        }
+    }
+
+    /// Records a new partition or child table. What is stored in it is also stored in `parent`.
+    pub fn create_partition(&mut self, table: &TableName, parent: &TableName) {
+        self.created
+            .retain(|column| column.schema != table.schema || column.relation != table.name);
+        if parent != table && !self.parents.contains_key(parent) {
+            self.parents.insert(table.clone(), parent.clone());
+        }
+    }
+
+    fn put_table(&mut self, table: &TableName, row: &Row, is_taken: bool) {
         if !is_taken {
             let names = row.columns.iter().filter_map(|column| column.name.as_deref());
             let columns: Vec<_> = names.map(|name| ShapeColumn::new(name, true)).collect();
@@ -480,18 +544,47 @@ impl<'a> FlowTrace<'a> {
     /// Records that a table gets the name `new`. See [`Self::create_table`] for `is_taken`.
     pub fn rename_table(&mut self, old: &TableName, new: &TableName, is_taken: bool) {
         let row = self.table_row(old, ValueForm::Real);
+        let relation = self.context.catalog.relation(&old.schema, &old.name);
+        let is_new = |table: &Relation| {
+            table.columns.iter().all(|it| self.context.is_created_column(table, it))
+        };
+        let is_runs_table = self.context.session.run.is_some() && relation.is_some_and(is_new);
+
         self.has_renames = true;
         self.drop_table(old);
-        self.create_table(new, &row, is_taken);
+        if is_runs_table {
+            self.create_table(new, &row, is_taken);
+        } else {
+            self.put_table(new, &row, is_taken);
+        }
     }
 
     /// Records a new column at the end of a table, unless the table has it already.
     pub fn add_column(&mut self, table: &TableName, name: &str) {
-        self.change_shape(table, |shape| {
-            if shape.position_of(name).is_none() {
-                shape.columns.push(ShapeColumn::new(name, true));
-            }
-        });
+        if self.shape_of(table).position_of(name).is_some() {
+            return;
+        }
+
+        self.change_shape(table, |shape| shape.columns.push(ShapeColumn::new(name, true)));
+        if !table.is_temporary() {
+            self.created.insert(table.column(name));
+        }
+    }
+
+    /// Records that a new table has the generated columns of `model`.
+    pub fn copy_computed_columns(&mut self, table: &TableName, model: &TableName) {
+        let relation = self.context.catalog.relation(&model.schema, &model.name);
+        let generated = relation
+            .iter()
+            .flat_map(|it| &it.columns)
+            .filter(|it| it.generated)
+            .map(|it| it.name.clone());
+        let computed =
+            self.shape_of(model).columns.into_iter().filter(|it| it.is_computed).map(|it| it.name);
+
+        for name in Vec::from_iter(generated.chain(computed)) {
+            self.note_computed_column(table, &name);
+        }
     }
 
     /// Records that the server computes a column which the query string has created from the table's other columns.
@@ -524,6 +617,12 @@ impl<'a> FlowTrace<'a> {
     pub fn rename_columns(&mut self, table: &TableName, renames: &[(String, String)]) {
         let row = self.table_row(table, ValueForm::Real);
         self.has_renames |= !renames.is_empty();
+
+        // A column that a run has created stays the run's under its new name.
+        if let Some(run) = &self.context.session.run {
+            let own = renames.iter().filter(|(old, _)| run.contains(&table.column(old)));
+            self.created.extend(own.map(|(_, new)| table.column(new)));
+        }
 
         self.change_shape(table, |shape| {
             let positions: Vec<_> = renames.iter().map(|(old, _)| shape.position_of(old)).collect();

@@ -271,7 +271,7 @@ impl ColumnAccess {
     /// Returns the digits that identify this access in a role's name. A change of the encoding renames the roles.
     ///
     /// A whole family of tags counts as one, so that `pii.*` keeps its role when a new version detects another tag.
-    pub(super) fn short_digest(&self) -> String {
+    pub(super) fn short_digest(&self, owned_schemas: &BTreeSet<String>) -> String {
         let mut digest = DigestBuilder::new("writ column access 1");
         for (scope, uses) in &self.0 {
             // The digest of a column's scope also says that the column is not readable.
@@ -283,9 +283,10 @@ impl ColumnAccess {
             let groups = groups.flat_map(<[String; 2]>::from);
             digest.field(scope).field(&Vec::from_iter(groups));
         }
-
-        let bytes = digest.finish().into_iter().take(ROLE_DIGEST_DIGITS / 2);
-        bytes.map(|byte| format!("{byte:02x}")).collect()
+        for schema in owned_schemas {
+            digest.field("owns").field(schema);
+        }
+        name_digits(&digest)
     }
 
     /// Returns the uses in the narrowest scope that contains `path`.
@@ -305,6 +306,12 @@ impl ColumnAccess {
         };
         tags.iter().map(use_of_tag).reduce(ColumnUse::combine).unwrap_or(ColumnUse::NONE)
     }
+}
+
+/// Returns the start of a digest, as it appears in a role's name.
+pub(super) fn name_digits(digest: &DigestBuilder) -> String {
+    let bytes = digest.finish().into_iter().take(ROLE_DIGEST_DIGITS / 2);
+    bytes.map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn path_of(column: &ColumnRef) -> Vec<String> {

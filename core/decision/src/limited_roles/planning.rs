@@ -178,26 +178,47 @@ impl RolePlanner<'_> {
 
         let evaluator = MaskEvaluator { policies, files, subject, context: &context, sensitive };
         let access = evaluator.access_for_any_schema(&masks).unwrap_or_default();
-        if access.is_empty() {
-            return Vec::new();
-        }
 
-        let kinds = self.kinds_of(actor, &context);
-        kinds.iter().map(|kind| LimitedRole::new(self.settings, *kind, access.clone())).collect()
+        // A group may give only masks, while its members connect because of another group.
+        let Ok(session) = SimulatedSession::connect(self.policies, actor, self.database, &context)
+        else {
+            return LoginKind::LIMITED
+                .map(|kind| LimitedRole::new(self.settings, kind, access.clone()))
+                .into();
+        };
+
+        let limits = session.policy_context().session.limits;
+        let own_kind = if limits.read_only { LoginKind::Restricted } else { LoginKind::Writer };
+        let kinds = self.kinds_of(actor, &session);
+        let mut roles: Vec<_> = kinds
+            .iter()
+            .map(|kind| LimitedRole::new(self.settings, *kind, access.clone()))
+            .collect();
+
+        // Until the database has a document that is masked by key, sessions use a role without that access.
+        if !limits.owned_schemas.is_empty() && kinds.contains(&own_kind) {
+            let current_access = evaluator.access_for_session(&masks).unwrap_or_default();
+            for access in [current_access, access] {
+                roles.push(LimitedRole::owning(
+                    self.settings,
+                    own_kind,
+                    access,
+                    &limits.owned_schemas,
+                ));
+            }
+        }
+        roles
     }
 
     /// Returns the kinds of role that an actor's sessions can have.
-    fn kinds_of(&self, actor: &Actor, context: &RequestContext) -> &'static [LoginKind] {
-        // A group may give only masks, while its members connect because of another group.
-        let Ok(session) = SimulatedSession::connect(self.policies, actor, self.database, context)
-        else {
-            return &LoginKind::LIMITED;
-        };
-        if session.policy_context().session.read_only {
+    fn kinds_of(&self, actor: &Actor, session: &SimulatedSession<'_>) -> &'static [LoginKind] {
+        let limits = session.policy_context().session.limits;
+        if limits.read_only {
             return &[LoginKind::Restricted];
         }
 
-        let probes = ddl_probes(self.files, std::iter::empty(), "any_schema");
+        let probes =
+            ddl_probes(self.files, std::iter::empty(), "any_schema", &limits.owned_schemas);
         let uses_main_login =
             probes.iter().any(|facts| session.decide_facts(facts, &[]).verdict == Verdict::Allow);
 

@@ -308,14 +308,15 @@ pub const CHECKS: &[TestDefinition] = &[
         kind: TestKind::Exception,
         title: "Destructive changes in protected environments are approved",
         population: "statements",
-        count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ',')) AND NOT (actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ',')))",
-        sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND coalesce(approval_id, '') = '' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ',')) AND NOT (actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ',')))",
+        count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ',')) AND NOT (actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ','))) AND NOT array_has_any(string_to_array(coalesce(rules, ''), ','), string_to_array('schema-owner', ','))",
+        sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND coalesce(approval_id, '') = '' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ',')) AND NOT (actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ','))) AND NOT array_has_any(string_to_array(coalesce(rules, ''), ','), string_to_array('schema-owner', ','))",
         run: |tables| {
             let is_case = |row: &StatementRow| {
                 row.protected
                     && was_forwarded_to_database(row)
                     && lists_intersect(&row.statement_kinds, "drop,truncate,alter")
                     && !lists::is_exempt_truncate(row)
+                    && !lists_intersect(&row.rules, "schema-owner")
             };
             let unapproved =
                 |row: &StatementRow| row.approval_id.as_deref().unwrap_or_default().is_empty();

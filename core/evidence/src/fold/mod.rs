@@ -313,6 +313,7 @@ impl<'s> RecordFold<'s> {
             | RecordBody::Retention(_)
             | RecordBody::Facts(_)
             | RecordBody::Disclosure(_)
+            | RecordBody::Flow(_)
             | RecordBody::ServerRoles(_) => {}
         }
     }

@@ -178,8 +178,11 @@ impl DeploymentReport {
             return vec![self];
         }
 
-        copies
-            .chunks(REPORT_COPIES_MAX)
+        // A part that is not full is the last one.
+        let parts = copies.chunks_exact(REPORT_COPIES_MAX);
+        let last_part = parts.remainder();
+        parts
+            .chain([last_part])
             .map(|chunk| Self { copies: chunk.iter().cloned().collect(), ..self.clone() })
             .collect()
     }

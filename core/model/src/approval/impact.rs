@@ -58,6 +58,15 @@ pub struct SensitiveFlow {
     pub masked: bool,
 }
 
+/// An earlier copy of a sensitive column of a written table. The statement does not change the copy.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DownstreamCopy {
+    /// The copy.
+    pub column: String,
+    /// The column of the written table.
+    pub source: String,
+}
+
 /// The lock that DDL takes on a table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TableLock {
@@ -227,6 +236,9 @@ pub struct Impact {
     /// The copies into existing columns that lack the source's tags. If there are any, the request decides only these.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exposures: Vec<ColumnFlow>,
+    /// The columns that were filled from sensitive columns of the written tables, directly or not.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub downstream: BTreeSet<DownstreamCopy>,
     /// The locks that its DDL takes.
     pub locks: BTreeSet<TableLock>,
     /// The dry run, or `None` if the rules ask for none.
@@ -254,10 +266,11 @@ pub fn display_name(name: &str) -> String {
 impl Impact {
     /// Cuts each list off at [`ENTRIES_MAX`].
     pub fn truncate(&mut self) {
-        let Self { writes, views, flows, locks, .. } = self;
+        let Self { writes, views, flows, downstream, locks, .. } = self;
         self.truncated |= truncate_entries(writes)
             | truncate_entries(views)
             | truncate_entries(flows)
+            | truncate_entries(downstream)
             | truncate_entries(locks);
     }
 
@@ -297,6 +310,7 @@ impl Impact {
             ("Writes", self.writes.iter().map(describe_written_table).collect()),
             ("Dependent views", self.views.iter().map(describe_dependent_view).collect()),
             ("Sensitive data", self.flows.iter().map(describe_sensitive_flow).collect()),
+            ("Copies downstream", self.downstream.iter().map(describe_downstream_copy).collect()),
             ("Locks", self.locks.iter().map(describe_table_lock).collect()),
             ("Incomplete", incomplete),
         ];
@@ -356,6 +370,10 @@ fn describe_dependent_view(DependentView { view, reads }: &DependentView) -> Str
 fn describe_sensitive_flow(SensitiveFlow { column, tag, into, masked }: &SensitiveFlow) -> String {
     let masking = if *masked { "masked" } else { "unmasked" };
     format!("copies {} ({tag}, {masking}) into {}", display_name(column), display_name(into))
+}
+
+fn describe_downstream_copy(DownstreamCopy { column, source }: &DownstreamCopy) -> String {
+    format!("{} was filled from {}", display_name(column), display_name(source))
 }
 
 /// Says what a lock blocks, and whether the table is rewritten.

@@ -1,5 +1,5 @@
 //! Delegations. A delegation is one run of an agent for one person, with a purpose, a budget and an
-//! end.
+//! end. A deployment and a run of a job are delegations too, in which a principal acts for itself.
 
 pub mod untrusted_text;
 
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::approval::deployment::DeploymentTerms;
-use crate::ids::{DelegationId, PrincipalId, Tag};
+use crate::ids::{DelegationId, JobName, PrincipalId, Tag};
 use crate::limits::{Budget, BudgetWindow, Usage, UsageCounter};
 use crate::time::{DurationMs, Timestamp};
 
@@ -17,6 +17,9 @@ use crate::time::{DurationMs, Timestamp};
 pub const LIFETIME_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The maximum length of a purpose, in bytes. Every audit record of the delegation repeats it.
 pub const PURPOSE_BYTES_MAX: usize = 200;
+
+/// The start of the ID of a run of a job.
+pub const RUN_ID_PREFIX: &str = "run";
 
 /// The terms under which an agent acts for a person. They are signed into the agent's token.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -34,6 +37,9 @@ pub struct Delegation {
     /// Set for a deployment. Its requester is the person, and acts without an agent or a budget.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deployment: Option<Box<DeploymentTerms>>,
+    /// Set for a run of a job. Its starter is the person, and acts without an agent or a budget.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobName>,
 }
 
 /// The four quantities that a delegation's budget limits.
@@ -105,10 +111,10 @@ impl DelegationId {
 }
 
 impl Delegation {
-    /// Returns the person that the token's subject acts for. A deployment's subject acts for itself.
+    /// Returns the person that the token's subject acts for. The subject of a deployment or a run acts for itself.
     #[must_use]
     pub fn acts_for(&self) -> Option<&PrincipalId> {
-        self.deployment.is_none().then_some(&self.person)
+        (self.deployment.is_none() && self.job.is_none()).then_some(&self.person)
     }
 
     /// Returns the budget for the rows and bytes that `agent` receives under this delegation.
@@ -161,7 +167,8 @@ impl DelegationUsage {
 pub struct DelegatedContext {
     /// The delegation.
     pub delegation: Arc<Delegation>,
-    /// The tags that the delegation has read so far, in any session.
+    /// The tags that the delegation has read so far, in any session. For a run or a deployment, only the values count that
+    /// its program has received unmasked.
     pub has_read: BTreeSet<Tag>,
 }
 

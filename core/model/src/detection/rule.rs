@@ -18,11 +18,12 @@ const SETTINGS: [&str; 6] = ["title", "severity", "interval", "key", "on", "time
 /// The variables that a run replaces with the lake indexes of its first and last record. psql has the same syntax.
 const VARIABLES: [&str; 2] = [":first_record", ":last_record"];
 /// The kinds of record that `on` may name.
-const RECORD_KINDS: [&str; 14] = [
+const RECORD_KINDS: [&str; 15] = [
     "connection_refused",
     "control_event",
     "disclosure",
     "facts",
+    "flow",
     "gap",
     "intent",
     "outcome",

@@ -15,6 +15,9 @@ pub const TEMPORARY_SCHEMA: &str = "pg_temp";
 /// The schema that facts give to MySQL's built-in functions. PostgreSQL's are in `pg_catalog`.
 pub const MYSQL_BUILT_IN_SCHEMA: &str = "builtin";
 
+/// The detail of an [`OpaqueReason::Replacement`] for a view whose rows depend on values that are masked for its author.
+pub const VIEW_COMPUTES_ON_MASKS: &str = "the view's filters, joins or aggregates";
+
 /// The kind of a statement, as policy and audit name it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -330,7 +333,7 @@ pub enum WriteExtent {
 /// The objects that a query creates, alters or drops.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DdlFacts {
-    /// The schemas of the objects. A `None` entry stands for an unknown schema.
+    /// The schemas of the objects, and the other schemas that a cascade reaches. A `None` entry stands for an unknown schema.
     pub schemas: BTreeSet<Option<String>>,
     /// The kinds of the objects, such as `table`.
     pub kinds: BTreeSet<String>,
@@ -446,7 +449,8 @@ impl StatementFacts {
             || self.built_in_functions().any(|name| matches!(name, "nextval" | "setval"))
     }
 
-    fn built_in_functions(&self) -> impl Iterator<Item = &str> {
+    /// Returns the names of the built-in functions that the query calls, without their schema.
+    pub fn built_in_functions(&self) -> impl Iterator<Item = &str> {
         let names = self.functions.iter().filter_map(|name| name.split_once('.'));
         names
             .filter(|(schema, _)| {
@@ -554,6 +558,40 @@ impl StatementFacts {
         use StatementKind as K;
         [K::Create, K::Alter, K::AlterNew, K::Drop].iter().any(|kind| self.kinds.contains(kind))
             && self.ddl.schemas.iter().any(|schema| schema.as_deref() != Some(TEMPORARY_SCHEMA))
+    }
+
+    /// Returns the permanent schemas whose rows or objects the query may change. The name is empty for a change that
+    /// is not confined to a known schema.
+    #[must_use]
+    pub fn changed_schemas(&self) -> BTreeSet<&str> {
+        use StatementKind as K;
+
+        let defined = self.ddl.schemas.iter().map(|schema| schema.as_deref().unwrap_or_default());
+        let written = self.writes.iter().map(|table| table.schema.as_str());
+        let mut schemas: BTreeSet<&str> = defined.chain(written).collect();
+        schemas.remove(TEMPORARY_SCHEMA);
+
+        let is_unconfined = |kind: &K| match kind {
+            K::Create | K::Alter | K::Drop => self.ddl.schemas.is_empty(),
+            K::Maintenance => self.writes.is_empty(),
+            K::AlterNew
+            | K::Insert
+            | K::Update
+            | K::Delete
+            | K::Merge
+            | K::Truncate
+            | K::CopyIn => false,
+            other => other.is_modifying(),
+        };
+        let has_unknown_effects =
+            self.opaque.iter().any(|it| !matches!(it, OpaqueReason::Replacement(_)));
+        if self.kinds.iter().any(is_unconfined)
+            || has_unknown_effects
+            || !self.ddl.replaces.is_empty()
+        {
+            schemas.insert("");
+        }
+        schemas
     }
 
     /// Returns true if the query creates or drops named prepared statements.

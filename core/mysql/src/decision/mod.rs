@@ -126,7 +126,7 @@ impl MysqlRequest<'_> {
         text: &[u8],
         evaluate: impl FnOnce(&StatementFacts) -> Arc<Decision>,
     ) -> MysqlOutcome {
-        let analysis = self.analyze_for_policy(text);
+        let mut analysis = self.analyze_for_policy(text);
         let mut decision = evaluate(&analysis.facts);
 
         // Some masks replace every value of a column with one constant. Filtering or computing on
@@ -167,7 +167,22 @@ impl MysqlRequest<'_> {
         // query that tells whether the data that it would drop exists.
         let data_check = self.apply_deployment_guard(&analysis, &mut decision);
         let flows = self.follow_tags(&analysis, &mut decision);
+        self.make_owners_view_independent(&mut analysis);
         MysqlOutcome { analysis, decision, sqlstate: error_code, data_check, flows }
+    }
+
+    /// Makes a masked owner's new view use the privileges of its reader. The owner's account is dropped when its masks change.
+    fn make_owners_view_independent(&self, analysis: &mut StatementAnalysis) {
+        let facts = &analysis.facts;
+        let creates_view =
+            facts.kinds.contains(&StatementKind::Create) && facts.ddl.kinds.contains("view");
+        if creates_view && crate::masks_user_data(self.masks) && self.policy.is_owners_change(facts)
+        {
+            let sql = analysis.masked_sql.as_ref().unwrap_or(&analysis.sql);
+            let rewritten =
+                crate::hardening::with_invoker_security(sql, &self.database.catalog, self.names);
+            analysis.masked_sql = rewritten.or(analysis.masked_sql.take());
+        }
     }
 
     /// Returns the flows of sensitive data in a statement that may run, and holds it if it exposes any (E12).
@@ -190,6 +205,7 @@ impl MysqlRequest<'_> {
             known,
             masks: self.masks,
             session: self.session,
+            delegated: self.policy.context.delegated.as_deref(),
         };
         let uses_variables = analysis.session.uses_variables;
         let flows =

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_decision::limited_roles::RoleProblem;
+use writ_decision::limited_roles::{LimitedRole, RoleProblem};
 use writ_model::config::LoginKind;
 
 use crate::syntax::tokens::{quote_name, unquote_name};
@@ -16,6 +16,9 @@ const WRITE_PRIVILEGES: [&str; 4] = ["INSERT", "UPDATE", "DELETE", "CREATE TEMPO
 /// Those of them that an account gets on each table, and not on a schema. If it had `UPDATE` on the schema, MariaDB would
 /// demand `SELECT` on the schema too, even to change a temporary table.
 const ROW_PRIVILEGES: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
+/// The privileges that an account has on a schema that it owns. Filling or renaming a new table needs `INSERT`.
+const OWNER_PRIVILEGES: [&str; 7] =
+    ["CREATE", "ALTER", "DROP", "INDEX", "CREATE VIEW", "INSERT", "CREATE TEMPORARY TABLES"];
 /// Those of them that can be granted on a table.
 const TABLE_PRIVILEGES: [&str; 6] =
     ["SELECT", "SHOW VIEW", "REFERENCES", "INSERT", "UPDATE", "DELETE"];
@@ -132,6 +135,18 @@ fn allowed_privileges(kind: LoginKind) -> Vec<&'static str> {
     privileges
 }
 
+/// Returns the privileges that an account may have on the object of a `GRANT`.
+fn allowed_privileges_on(role: &LimitedRole, object: &str) -> Vec<&'static str> {
+    let unescaped = object.replace('\\', "");
+    let is_owned =
+        role.owned_schemas.keys().any(|it| unescaped.starts_with(&format!("{}.", quote_name(it))));
+    if is_owned {
+        [&allowed_privileges(LoginKind::Writer)[..], &OWNER_PRIVILEGES].concat()
+    } else {
+        allowed_privileges(role.kind)
+    }
+}
+
 /// One line of [`GRANTS_QUERY`].
 struct GrantLine<'a> {
     privileges: Vec<&'a str>,
@@ -231,14 +246,13 @@ impl<'a> AccountGrants<'a> {
         RoleProblem { role, kind: "privileges".to_owned(), object: object.to_owned(), description }
     }
 
-    /// Compares an account's grants with the privileges that its `kind` allows, and returns a
+    /// Compares an account's grants with the privileges that its `role` allows, and returns a
     /// problem for each grant that goes beyond them.
     ///
     /// The account is meant to use rows only, so the edge proxy does not use one that has any
     /// problem.
     #[must_use]
-    pub fn excess_privileges(&self, kind: LoginKind) -> Vec<RoleProblem> {
-        let allowed = allowed_privileges(kind);
+    pub fn excess_privileges(&self, role: &LimitedRole) -> Vec<RoleProblem> {
         let mut problems = Vec::new();
 
         for grant in &self.lines {
@@ -251,12 +265,13 @@ impl<'a> AccountGrants<'a> {
 
             // The `allowed` privileges apply only to user databases. On the server's own objects,
             // every privilege is excess.
+            let allowed = allowed_privileges_on(role, object);
             let is_on_server = is_server_object(object);
             let mut excess: Vec<&str> = Vec::new();
             for &privilege in &grant.privileges {
                 // The writer account may have PROCESS, so that DBAs can list all sessions. The edge
                 // removes the literals from the SQL in that list.
-                if privilege == "PROCESS" && kind == LoginKind::Writer {
+                if privilege == "PROCESS" && role.kind == LoginKind::Writer {
                     continue;
                 }
                 let reads_whole_schema = privilege == "SELECT" && object.ends_with(".*");
@@ -293,28 +308,28 @@ impl<'a> AccountGrants<'a> {
         self.lines.iter().any(applies) && !self.partial_revokes.iter().any(applies)
     }
 
-    /// Returns those of the account's privileges on users' databases that a limited account of this kind can have.
-    pub(super) fn privileges_by_object(&self, kind: LoginKind) -> GrantSet {
-        let allowed = allowed_privileges(kind);
+    /// Returns those of the account's privileges on users' databases that the account of `role` can have.
+    pub(super) fn privileges_by_object(&self, role: &LimitedRole) -> GrantSet {
         let mut held = GrantSet::new();
         for line in &self.lines {
             if let Some(object) = line.object.filter(|it| !is_server_object(it)) {
+                let allowed = allowed_privileges_on(role, object);
                 held.entry(object.to_owned()).or_default().extend(line.privileges_among(&allowed));
             }
         }
         held
     }
 
-    /// Returns those of this main login's privileges that a limited account of this kind gets, except for `SELECT`
+    /// Returns those of this main login's privileges that the account of `role` gets, except for `SELECT`
     /// and those of [`Self::row_privileges_in`].
-    pub(super) fn grants_for(&self, kind: LoginKind, schemas: &ServerSchemas) -> GrantSet {
+    pub(super) fn grants_for(&self, role: &LimitedRole, schemas: &ServerSchemas) -> GrantSet {
         // Grants on tables, columns and routines are copied.
-        let mut wanted = self.privileges_by_object(kind);
+        let mut wanted = self.privileges_by_object(role);
         wanted.retain(|object, _| !object.ends_with(".*"));
 
         // A grant on a pattern or on the whole server is applied to each schema.
         for schema in &schemas.names {
-            let mut held = allowed_privileges(kind);
+            let mut held = allowed_privileges(role.kind);
             held.retain(|it| {
                 !ROW_PRIVILEGES.contains(it) && self.has_on_schema(it, schema, schemas)
             });
@@ -324,20 +339,27 @@ impl<'a> AccountGrants<'a> {
             );
         }
 
+        // An owner can create its schema, which therefore need not exist.
+        for schema in role.owned_schemas.keys() {
+            let held =
+                OWNER_PRIVILEGES.into_iter().filter(|it| self.has_on_schema(it, schema, schemas));
+            wanted.entry(schemas.grant_object(schema)).or_default().extend(held.map(str::to_owned));
+        }
+
         for privileges in wanted.values_mut() {
             privileges.retain(|it| privilege_name(it) != "SELECT");
         }
         wanted
     }
 
-    /// Returns the privileges to change rows that a limited account of this kind gets on each table of a schema.
+    /// Returns the privileges to change rows that the account of `role` gets on each table of a schema.
     pub(super) fn row_privileges_in(
         &self,
         schema: &str,
-        kind: LoginKind,
+        role: &LimitedRole,
         schemas: &ServerSchemas,
     ) -> Vec<String> {
-        let mut held = allowed_privileges(kind);
+        let mut held = allowed_privileges_on(role, &schemas.grant_object(schema));
         held.retain(|it| ROW_PRIVILEGES.contains(it) && self.has_on_schema(it, schema, schemas));
         held.into_iter().map(str::to_owned).collect()
     }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use writ_decision::limited_roles::{LimitedRole, RoleProblem};
-use writ_model::config::LoginKind;
 
 use super::closed_relations::{explain_if_closed, readable_columns};
 use super::grants::{AccountGrants, GrantSet, ServerSchemas, column_privilege, privilege_list};
@@ -15,8 +14,7 @@ use crate::quote_name;
 /// The privileges that one limited account should have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrantPlan {
-    account: String,
-    kind: LoginKind,
+    role: LimitedRole,
     wanted: GrantSet,
     /// The tables and views of which the account must not read everything, by the object of their `GRANT`.
     guarded: BTreeMap<String, GuardedTable>,
@@ -57,19 +55,18 @@ impl GrantPlan {
         tables: &ClassifiedMysqlCatalog,
     ) -> Self {
         let mut plan = Self {
-            account: role.name.clone(),
-            kind: role.kind,
-            wanted: main.grants_for(role.kind, schemas),
+            role: role.clone(),
+            wanted: main.grants_for(role, schemas),
             guarded: BTreeMap::new(),
             notes: Vec::new(),
         };
 
         let catalog = &tables.catalog;
         let masks = role.access.masks(tables.sensitive.list());
-        let of_main = main.privileges_by_object(role.kind);
+        let of_main = main.privileges_by_object(role);
         for schema in catalog.schemas() {
             let main_reads_schema = main.has_on_schema("SELECT", schema, schemas);
-            let row_privileges = main.row_privileges_in(schema, role.kind, schemas);
+            let row_privileges = main.row_privileges_in(schema, role, schemas);
 
             for table in catalog.tables_of(schema) {
                 let object = table_object(catalog, table);
@@ -121,8 +118,8 @@ impl GrantPlan {
     /// leave alone what [`AccountGrants::excess_privileges`] reports, except for `SELECT`.
     #[must_use]
     pub fn repairs(&self, held: &AccountGrants<'_>) -> Vec<GrantRepair> {
-        let account = quote_account(&self.account);
-        let mut held = held.privileges_by_object(self.kind);
+        let account = quote_account(&self.role.name);
+        let mut held = held.privileges_by_object(&self.role);
         let wanted = self.wanted_in_spelling_of(&held);
         let mut repairs = Vec::new();
 
@@ -169,7 +166,7 @@ impl GrantPlan {
     #[must_use]
     pub fn exposed_tables(&self, held: &AccountGrants<'_>) -> BTreeSet<u32> {
         let mut exposed = BTreeSet::new();
-        for (object, privileges) in held.privileges_by_object(self.kind) {
+        for (object, privileges) in held.privileges_by_object(&self.role) {
             if let Some(table) = self.guarded.get(&object)
                 && privileges.iter().any(|it| table.forbidden.contains(&it.to_lowercase()))
             {
@@ -182,8 +179,8 @@ impl GrantPlan {
     /// Returns everything in which the `held` privileges differ from the planned ones.
     #[must_use]
     pub fn problems(&self, held: &AccountGrants<'_>) -> Vec<RoleProblem> {
-        let mut problems = held.excess_privileges(self.kind);
-        let privileges = held.privileges_by_object(self.kind);
+        let mut problems = held.excess_privileges(&self.role);
+        let privileges = held.privileges_by_object(&self.role);
         let wanted = self.wanted_in_spelling_of(&privileges);
 
         for (object, on_object) in &privileges {

@@ -19,7 +19,8 @@ fn rows(lines: &[&str]) -> Vec<Vec<String>> {
 
 fn excess(kind: LoginKind, line: &str) -> Vec<String> {
     let rows = rows(&["GRANT USAGE ON *.* TO `w`@`%` IDENTIFIED BY PASSWORD '*AB'", line]);
-    let problems = AccountGrants::new("w", &rows).excess_privileges(kind);
+    let role = LimitedRole::base(&RoleSettings::for_database("w", DatabaseEngine::Mysql), kind);
+    let problems = AccountGrants::new("w", &rows).excess_privileges(&role);
     problems.into_iter().map(|it| format!("{} {}", it.object, it.description)).collect()
 }
 

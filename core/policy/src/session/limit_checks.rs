@@ -1,7 +1,11 @@
 //! Rejects statements for which a row limit or a read-only session could not be enforced.
 
+use std::collections::BTreeSet;
+
 use writ_model::facts::SessionEffect;
 use writ_model::{Denial, Limits, OpaqueReason, StatementFacts, StatementKind};
+
+use super::SessionRules;
 
 /// The rule ID reported for a denial in a read-only session.
 const READ_ONLY_RULE: &str = "read-only-session";
@@ -12,11 +16,19 @@ const BOUNDED_CHANGES_RULE: &str = "bounded-changes";
 pub(crate) fn session_limit_denial(
     facts: &StatementFacts,
     limits: &Limits,
-    read_only: bool,
+    session: &SessionRules<'_>,
 ) -> Option<(&'static str, Denial)> {
-    if read_only && let Some(denial) = read_only_refusal(facts) {
+    if session.read_only
+        && let Some(denial) = read_only_refusal(facts)
+    {
         return Some((READ_ONLY_RULE, denial));
     }
+    if session.limits.read_only
+        && let Some(denial) = owner_refusal(facts, &session.limits.owned_schemas)
+    {
+        return Some((READ_ONLY_RULE, denial));
+    }
+
     let uncounted = limits.rows_affected_max.is_some() && facts.rows.is_unmeasurable;
     uncounted.then(|| {
         let denial = Denial {
@@ -24,6 +36,36 @@ pub(crate) fn session_limit_denial(
             next_step: "use INSERT, UPDATE or DELETE, or ask a policy author for a rule with @max_rows_affected(\"unlimited\")".into(),
         };
         (BOUNDED_CHANGES_RULE, denial)
+    })
+}
+
+/// Returns the denial if a statement may not run in a session that is read-only outside the `owned` schemas. The server
+/// session is not read-only, so this also refuses what the server would.
+fn owner_refusal(facts: &StatementFacts, owned: &BTreeSet<String>) -> Option<Denial> {
+    if owned.is_empty() {
+        return None;
+    }
+
+    let changes_other_schema =
+        facts.changed_schemas().iter().any(|schema| !owned.contains(*schema));
+    let changes_sequence =
+        facts.built_in_functions().any(|name| matches!(name, "nextval" | "setval"));
+    let takes_locks = [SessionEffect::RowLocks, SessionEffect::TableLocks]
+        .iter()
+        .any(|it| facts.session.contains(it));
+    let has_other_effect = facts.kinds.contains(&StatementKind::SetRole)
+        || (facts.kinds.contains(&StatementKind::Transaction)
+            && facts.session.contains(&SessionEffect::Definitions));
+    if !(changes_other_schema || changes_sequence || takes_locks || has_other_effect) {
+        return None;
+    }
+
+    let schemas = Vec::from_iter(owned.iter().map(String::as_str)).join(", ");
+    Some(Denial {
+        reason: format!(
+            "this session is read-only by policy, except in {schemas}, and the statement can have an effect elsewhere"
+        ),
+        next_step: format!("change only tables and views in {schemas}, or ask a policy author"),
     })
 }
 

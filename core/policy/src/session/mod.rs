@@ -100,7 +100,9 @@ impl PolicyContext<'_> {
         role: &str,
     ) -> Decision {
         decision.limits.tighten(self.session.limits);
-        if let Some(delegated) = self.context.delegated.as_deref() {
+        if let Some(delegated) = self.context.delegated.as_deref()
+            && delegated.delegation.job.is_none()
+        {
             delegation::add_budget(&mut decision, self.subject.actor, delegated, facts);
         }
 
@@ -110,8 +112,24 @@ impl PolicyContext<'_> {
             decision.verdict = Verdict::Deny(denial);
         }
 
+        if decision.verdict == Verdict::Allow && self.is_owners_change(facts) {
+            decision.rules.extend(SCHEMA_OWNER_RULE.parse().ok());
+        }
+
         channels::deny_hold_in_mcp_query_tool(self.context.channel, &mut decision);
         decision
+    }
+
+    /// Returns true if a statement changes something, and only in schemas that the principal owns.
+    #[must_use]
+    pub fn is_owners_change(&self, facts: &StatementFacts) -> bool {
+        let owned = &self.session.limits.owned_schemas;
+        if owned.is_empty() {
+            return false;
+        }
+
+        let changed = facts.changed_schemas();
+        !changed.is_empty() && changed.iter().all(|schema| owned.contains(*schema))
     }
 
     /// Returns the id and the denial of the first session rule that the statement breaks.
@@ -130,9 +148,8 @@ impl PolicyContext<'_> {
         if matches!(decision.verdict, Verdict::Deny(_)) {
             return None;
         }
-        roles::role_change_denial(self.session.role, role, facts).or_else(|| {
-            limit_checks::session_limit_denial(facts, &decision.limits, self.session.read_only)
-        })
+        roles::role_change_denial(self.session.role, role, facts)
+            .or_else(|| limit_checks::session_limit_denial(facts, &decision.limits, &self.session))
     }
 }
 
@@ -153,3 +170,6 @@ pub const BUDGET_EXHAUSTED_RULE: &str = "budget.exhausted";
 
 /// The rule that the record of a refused write also names if its agent has read untrusted text. A detection looks for it.
 pub const READ_UNTRUSTED_TEXT_RULE: &str = "delegation.read-untrusted-text";
+
+/// The rule that a statement's record also names if it changes only its principal's own schemas. The evidence pack looks for it.
+pub(crate) const SCHEMA_OWNER_RULE: &str = "schema-owner";

@@ -17,7 +17,7 @@ pub const ROLE_RULE: &str = "mapped-role";
 pub struct SessionRules<'a> {
     /// The limits set by the rules that permitted the connection.
     pub limits: &'a Limits,
-    /// True if the session is read-only.
+    /// True if the session may change nothing, not even in a schema of its own.
     pub read_only: bool,
     /// The session's database role, if the database maps principals to roles.
     pub role: Option<&'a str>,
@@ -44,7 +44,8 @@ pub fn authorize_connection(
     }
 
     let Some(deployment) = context.deployment() else {
-        return Ok(decision.limits);
+        let owned_schemas = policies.owned_schemas(subject, context);
+        return Ok(Limits { owned_schemas, ..decision.limits });
     };
 
     // A deployment runs without limits, but only on the database for which it was approved.

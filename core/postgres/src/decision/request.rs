@@ -205,6 +205,7 @@ impl DecisionRequest<'_> {
             known: self.shared.known,
             masks: if is_deployment { &no_masks } else { self.masks },
             session: self.session,
+            delegated: self.policy.context.delegated.as_deref(),
         };
 
         let mut flows = super::flows::trace_flows(text, self.names, context);

@@ -1,6 +1,6 @@
 DO $$ DECLARE setting text; name text; BEGIN
   IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = $role) THEN
-    EXECUTE pg_catalog.format('CREATE ROLE %I LOGIN', $role);
+    EXECUTE pg_catalog.format('CREATE ROLE %I $login', $role);
   ELSIF $is_foreign THEN
     RAISE 'the role % exists, and Writ did not create it for this database', $role;
   END IF;

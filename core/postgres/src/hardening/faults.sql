@@ -12,7 +12,7 @@ UNION ALL
 SELECT 'member', pg_catalog.pg_get_userbyid(m.roleid)::pg_catalog.text
 FROM pg_catalog.pg_auth_members AS m JOIN checked AS r ON r.oid OPERATOR(pg_catalog.=) m.member
 WHERE pg_catalog.pg_get_userbyid(m.roleid) OPERATOR(pg_catalog.<>) 'pg_read_all_stats'::pg_catalog.name
-  -- An extended role is a member of its base role, whose faults count too.
+  -- An extended role is a member of its base role and of the owners of its schemas, whose faults count too.
   AND NOT EXISTS (SELECT FROM checked AS base WHERE base.oid OPERATOR(pg_catalog.=) m.roleid)
   -- These roles select a cloud provider's login method. They are harmless while they have no privilege and no role.
   AND NOT EXISTS (SELECT FROM pg_catalog.pg_roles AS g WHERE g.oid OPERATOR(pg_catalog.=) m.roleid
@@ -25,6 +25,8 @@ SELECT 'owner', c.relname::pg_catalog.text
 FROM pg_catalog.pg_class AS c JOIN checked AS r ON r.oid OPERATOR(pg_catalog.=) c.relowner
 WHERE c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char"
   AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v,m,f,S}'::pg_catalog."char"[])
+  AND NOT EXISTS (SELECT FROM pg_catalog.pg_namespace AS n
+    WHERE n.oid OPERATOR(pg_catalog.=) c.relnamespace AND n.nspname::pg_catalog.text OPERATOR(pg_catalog.=) ANY ($schemas))
 UNION ALL
 SELECT 'owner', n.nspname::pg_catalog.text
 FROM pg_catalog.pg_namespace AS n JOIN checked AS r ON r.oid OPERATOR(pg_catalog.=) n.nspowner

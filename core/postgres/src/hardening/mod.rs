@@ -15,6 +15,7 @@ mod sessions;
 mod setup;
 
 pub use mask_sources::derived_masks;
+pub(crate) use needs::own_search_path;
 pub use plan::{RelationRepair, RoleAccess, RolePlan, map_role_plans};
 pub use privileges::{
     RoleFault, RolePrivileges, hex_encoded_sql_text, privileges_query, role_faults_query,
@@ -25,7 +26,7 @@ pub use report::{SchemaFindings, SchemaInspector};
 pub use schema_objects::SchemaObjects;
 pub use sessions::{
     LimitedRoles, RoleState, RoleVersion, is_cancel_or_terminate_query, is_maintenance,
-    needs_main_login,
+    needs_main_login, replace_own_schema_creation,
 };
 pub use setup::{ServerRole, ServerRoles, drop_role_sql};
 

@@ -195,7 +195,7 @@ fn token_text<'t>(text: &'t str, token: &ScanToken) -> Option<&'t str> {
 }
 
 /// Returns the search path that a function sets for itself.
-pub(super) fn own_search_path(catalog: &Catalog, function: u32) -> Option<Vec<String>> {
+pub(crate) fn own_search_path(catalog: &Catalog, function: u32) -> Option<Vec<String>> {
     let settings = &catalog.function_body(function)?.settings;
     parse_search_path(settings.iter().find_map(|it| it.strip_prefix("search_path="))?)
 }

@@ -242,8 +242,20 @@ impl<'a> RolePlan<'a> {
         access
     }
 
+    /// Returns true if the role owns a relation of one of its schemas, or is about to. It then needs no grants on it.
+    fn manages(&self, relation: &ReadableRelation) -> bool {
+        let RolePrivileges { owned_relations, ownership_repairs, .. } = self.privileges;
+        ownership_repairs.contains_key(&relation.oid)
+            || (owned_relations.contains(&relation.oid)
+                && self.role.owned_schemas.contains_key(&relation.schema))
+    }
+
     fn compare_privileges(self) -> impl Iterator<Item = Comparison<'a>> {
         self.readable.0.iter().enumerate().filter_map(move |(index, relation)| {
+            if self.manages(relation) {
+                return None;
+            }
+
             let main_access = self.privileges.main_access.get(&relation.oid)?;
             let mut wanted = self.desired_access(relation, main_access);
             let granted =
@@ -299,6 +311,18 @@ impl<'a> RolePlan<'a> {
             });
         }
 
+        // A change of owner needs an exclusive lock, behind which other sessions must not queue for long.
+        for (oid, sql) in &self.privileges.ownership_repairs {
+            let sql = format!("SET LOCAL lock_timeout = '20ms'; {sql}");
+            repairs.push(RelationRepair {
+                oid: *oid,
+                sql,
+                revokes: true,
+                is_dangerous: false,
+                is_new: true,
+            });
+        }
+
         // Each relation with wrong privileges gets a transaction of its own.
         for comparison in self.compare_privileges().filter(Comparison::needs_repair) {
             // A dangerous privilege, such as reading a sensitive column, must be revoked at once.
@@ -324,6 +348,7 @@ impl<'a> RolePlan<'a> {
     pub fn grants_sql(&self) -> String {
         let role = quote_identifier(&self.role.name);
         let mut lines: Vec<String> = self.schema_usage_grants_sql().collect();
+        lines.extend(self.privileges.ownership_repairs.values().cloned());
         for comparison in self.compare_privileges().filter(Comparison::needs_repair) {
             lines.push(comparison.repair_sql(&role));
         }
@@ -375,6 +400,10 @@ impl<'a> RolePlan<'a> {
         for schema in &self.privileges.closed_schemas {
             let description = "the role cannot use this schema";
             problems.push(self.problem("not_granted", schema, description.into()));
+        }
+        for sql in self.privileges.ownership_repairs.values() {
+            let description = format!("the role cannot manage all of its schema yet; run {sql}");
+            problems.push(self.problem("not_granted", "its schemas", description));
         }
         for comparison in self.compare_privileges() {
             problems.extend(self.find_relation_problems(&comparison));

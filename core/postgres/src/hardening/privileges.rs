@@ -38,13 +38,25 @@ pub(super) fn main_role_query(username: &str) -> String {
     )
 }
 
+fn text_array(texts: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let texts: Vec<String> =
+        texts.into_iter().map(|text| hex_encoded_sql_text(text.as_ref())).collect();
+    format!("ARRAY[{}]::pg_catalog.text[]", texts.join(", "))
+}
+
 /// Returns a query for the roles with these names.
 pub(super) fn roles_query(names: &[&str]) -> String {
-    let names: Vec<String> = names.iter().copied().map(hex_encoded_sql_text).collect();
     format!(
-        "SELECT * FROM pg_catalog.pg_roles WHERE rolname::pg_catalog.text OPERATOR(pg_catalog.=) ANY (ARRAY[{}]::pg_catalog.text[])",
-        names.join(", ")
+        "SELECT * FROM pg_catalog.pg_roles WHERE rolname::pg_catalog.text OPERATOR(pg_catalog.=) ANY ({})",
+        text_array(names)
     )
+}
+
+/// Returns a query for a role, and for those of which it may be a member.
+fn checked_roles_query(role: &LimitedRole) -> String {
+    let mut names = vec![role.name.as_str(), &role.base_name];
+    names.extend(role.owned_schemas.values().map(String::as_str));
+    roles_query(&names)
 }
 
 /// Returns an expression for the comment that marks a role as this database's. Writ changes and uses no other role.
@@ -93,10 +105,13 @@ pub(super) fn role_dependence_sql(database: &Database) -> String {
 pub fn privileges_query(database: &Database, role: &LimitedRole) -> String {
     PRIVILEGES_SQL
         .replace("$faults", FAULTS_SQL)
+        .replace("$ownership", include_str!("ownership.sql").trim_end())
+        .replace("$schemas", &text_array(role.owned_schemas.keys()))
+        .replace("$owners", &text_array(role.owned_schemas.values()))
         .replace("$true", TRUE_CONSTANT_PATTERN)
         .replace("$role_dependence", &role_dependence_sql(database))
         .replace("$role", &roles_query(&[&role.name]))
-        .replace("$checked", &roles_query(&[&role.name, &role.base_name]))
+        .replace("$checked", &checked_roles_query(role))
         .replace("$main", &main_role_query(&database.username))
         .replace("$marker", &role_marker_sql(database))
 }
@@ -117,9 +132,11 @@ pub fn role_fingerprint_query(names: &[&str]) -> String {
 /// Returns a query for the faults that make a role useless as a barrier. Each row has a [`RoleFault`]'s kind and
 /// object. It runs in a client's session, so every function, operator and type is qualified.
 #[must_use]
-pub fn role_faults_query(database: &Database, name: &str, base_name: &str) -> String {
-    let faults = FAULTS_SQL.replace("$marker", &role_marker_sql(database));
-    format!("WITH checked AS ({}) {faults}", roles_query(&[name, base_name]))
+pub fn role_faults_query(database: &Database, role: &LimitedRole) -> String {
+    let faults = FAULTS_SQL
+        .replace("$schemas", &text_array(role.owned_schemas.keys()))
+        .replace("$marker", &role_marker_sql(database));
+    format!("WITH checked AS ({}) {faults}", checked_roles_query(role))
 }
 
 /// A wrong property of a role, other than its privileges on relations.
@@ -217,6 +234,10 @@ pub struct RolePrivileges {
     /// The tables in which row security would give the role other rows than the main login, and the views
     /// that use `current_user` or their owner's row security.
     pub(super) other_rows: BTreeSet<u32>,
+    /// The statements that give the role's own schemas, under the OID 0, and their relations to the schemas' owners.
+    pub(super) ownership_repairs: BTreeMap<u32, String>,
+    /// The relations that the role owns, directly or through the owner of a schema.
+    pub(super) owned_relations: BTreeSet<u32>,
     /// The relations that belong to an extension.
     pub(super) extension_relations: BTreeSet<u32>,
     pub(super) main_access: BTreeMap<u32, RelationAccess>,

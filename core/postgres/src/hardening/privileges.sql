@@ -80,7 +80,7 @@ logins (oid, is_main) AS (
     AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0::pg_catalog.oid, d.oid])
     AND name OPERATOR(pg_catalog.<>) ALL ('{role,search_path,session_replication_role}'::pg_catalog.text[])
   ORDER BY s.setrole, name, s.setdatabase DESC
-), faults AS (
+), $ownership, faults AS (
 $faults
   UNION ALL
   SELECT 'no_login', r.rolname::pg_catalog.text FROM limited AS r
@@ -102,6 +102,7 @@ $faults
   UNION ALL
   SELECT 'creates', n.nspname::pg_catalog.text FROM pg_catalog.pg_namespace AS n, limited AS r
   WHERE NOT pg_catalog.starts_with(n.nspname::pg_catalog.text, 'pg_') AND pg_catalog.has_schema_privilege(r.oid, n.oid, 'CREATE')
+    AND n.nspname::pg_catalog.text OPERATOR(pg_catalog.<>) ALL ($schemas)
   UNION ALL
   SELECT 'security_definer', pg_catalog.format('%I.%I(%s)', n.nspname, f.proname, pg_catalog.pg_get_function_identity_arguments(f.oid))
   FROM pg_catalog.pg_proc AS f JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) f.pronamespace, limited AS r
@@ -126,6 +127,9 @@ SELECT pg_catalog.json_build_object(
     WHERE NOT pg_catalog.starts_with(n.nspname::pg_catalog.text, 'pg_') AND pg_catalog.has_schema_privilege(m.oid, n.oid, 'USAGE')
       AND NOT EXISTS (SELECT FROM limited AS r WHERE pg_catalog.has_schema_privilege(r.oid, n.oid, 'USAGE'))
       AND n.nspname OPERATOR(pg_catalog.<>) 'information_schema'::pg_catalog.name),
+  'ownership_repairs', (SELECT COALESCE(pg_catalog.json_object_agg(oid, sql), '{}') FROM ownership_repairs),
+  'owned_relations', ARRAY(
+    SELECT c.oid::pg_catalog.int8 FROM relations AS c JOIN checked AS r ON r.oid OPERATOR(pg_catalog.=) c.relowner),
   'other_rows', ARRAY(SELECT oid::pg_catalog.int8 FROM other_rows),
   'extension_relations', ARRAY(
     SELECT x.objid::pg_catalog.int8 FROM extension_members AS x WHERE x.classid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid),

@@ -166,6 +166,26 @@ pub fn needs_main_login(facts: &StatementFacts) -> bool {
     has_owner_only_kind(facts) || finds_by_masked || facts.functions.contains("pg_catalog.setval")
 }
 
+/// Returns a statement to send in place of `CREATE SCHEMA IF NOT EXISTS` for one of the role's own schemas. The edge has
+/// created those, but PostgreSQL would demand the privilege to create any schema. The statement fails if the schema is missing.
+#[must_use]
+pub fn replace_own_schema_creation(
+    text: &str,
+    facts: &StatementFacts,
+    role: &LimitedRole,
+) -> Option<String> {
+    let is_plain = facts.statements == 1 && facts.opaque.is_empty();
+    if role.owned_schemas.is_empty() || !is_plain || !facts.ddl.kinds.iter().eq(["schema"]) {
+        return None;
+    }
+
+    let statement = crate::syntax_tree::parse::parse(text).ok()?.stmts.pop()?.stmt?.node?;
+    let pg_query::NodeEnum::CreateSchemaStmt(create) = statement else { return None };
+    let name = super::hex_encoded_sql_text(&create.schemaname);
+    let is_replaced = create.if_not_exists && role.owned_schemas.contains_key(&create.schemaname);
+    is_replaced.then(|| format!("DO $$BEGIN PERFORM pg_catalog.pg_get_object_address('schema', ARRAY[{name}], '{{}}'); END$$"))
+}
+
 /// Returns true for a single VACUUM, ANALYZE, CLUSTER, REINDEX or REFRESH. These need the table's owner, but
 /// they return no rows, and the client writes no expression in them.
 #[must_use]

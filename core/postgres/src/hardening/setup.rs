@@ -69,12 +69,15 @@ impl ServerRoles {
         takes_over: bool,
     ) -> String {
         let has_other_comment = "pg_catalog.shobj_description(pg_catalog.to_regrole(pg_catalog.quote_ident($role)), 'pg_authid') IS DISTINCT FROM $marker";
-        let create_role = include_str!("create_role.sql")
-            .trim_end()
-            .replace("$is_foreign", if takes_over { "false" } else { has_other_comment })
-            .replace("$role", &dollar_quote_safe_literal(&role.name))
-            .replace("$marker", &role_marker_sql(database))
-            .replace("$main", &dollar_quote_safe_literal(&self.main_role));
+        let create_role = |name: &str, login: &str| {
+            include_str!("create_role.sql")
+                .trim_end()
+                .replace("$login", login)
+                .replace("$is_foreign", if takes_over { "false" } else { has_other_comment })
+                .replace("$role", &dollar_quote_safe_literal(name))
+                .replace("$marker", &role_marker_sql(database))
+                .replace("$main", &dollar_quote_safe_literal(&self.main_role))
+        };
 
         let name = quote_identifier(&role.name);
         let dbname = quote_identifier(&self.database);
@@ -90,7 +93,18 @@ impl ServerRoles {
 
         let path = quote_search_path(&self.search_path);
         let set_path = format!("ALTER ROLE {name} IN DATABASE {dbname} SET search_path = {path};");
-        [create_role, access, set_path].join("\n")
+        let mut statements = vec![create_role(&role.name, "LOGIN"), access, set_path];
+
+        // The main login must be able to use, grant and hand over whatever the role creates.
+        let main = quote_identifier(&self.main_role);
+        for owner in role.owned_schemas.values() {
+            statements.push(create_role(owner, "NOLOGIN"));
+            statements.push(format!("GRANT {} TO {name}, {main};", quote_identifier(owner)));
+        }
+        if !role.owned_schemas.is_empty() {
+            statements.push(format!("GRANT {name} TO {main};"));
+        }
+        statements.join("\n")
     }
 }
 

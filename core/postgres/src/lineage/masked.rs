@@ -147,6 +147,30 @@ pub(crate) fn find_computations_on_masks(
     }
 }
 
+/// Returns true if `tree` defines a view that computes with masked columns, other than by comparing pseudonyms.
+///
+/// A principal who sees the real values may copy that view. Its filters then pass on no tag, but reveal the values to its author.
+pub(crate) fn defines_view_computing_on_masks(
+    tree: pb::ParseResult,
+    facts: &StatementFacts,
+    catalog: &Catalog,
+    names: &NameContext,
+    masks: &ColumnMasks,
+) -> bool {
+    let mut queries = tree;
+    for raw in &mut queries.stmts {
+        raw.stmt = match raw.stmt.take().and_then(|statement| statement.node) {
+            Some(NodeEnum::ViewStmt(view)) => view.query,
+            _ => None,
+        };
+    }
+
+    let uses = find_computations_on_masks(&queries, facts, catalog, names, masks, &BTreeSet::new());
+    let is_exact =
+        |it: &MaskComputation| it.misuse.is_none() && matches!(it.mask.kind, MaskKind::Hash { .. });
+    !uses.computations.iter().all(is_exact)
+}
+
 /// Returns true if a relation that the statement reads has a hashed column.
 fn reads_hash(facts: &StatementFacts, masks: &ColumnMasks) -> bool {
     let relations = facts.reads.iter().chain(&facts.writes);

@@ -9,8 +9,8 @@ pub use hashes::HashParameter;
 pub(crate) use hashes::looks_like_hash;
 use helpers::{columns_budget_cost, find_cte, is_column, push_from_item, rename_columns};
 use mask_lookup::MaskLookup;
-pub(crate) use masked::find_computations_on_masks;
 pub use masked::{MaskComputation, MaskUses, unmasked_view_columns};
+pub(crate) use masked::{defines_view_computing_on_masks, find_computations_on_masks};
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use temporary_copies::CopyTracker;
 use writ_model::lineage::{

@@ -210,6 +210,21 @@ pub(crate) fn relations_written_by_triggers(
     effects_of(&triggers, catalog, names).unwrap_or_default().writes.into_keys().collect()
 }
 
+/// Records the other schemas in which a write changes rows, through foreign key actions or inheritance.
+pub(crate) fn record_schemas_reached(facts: &mut StatementFacts, catalog: &Catalog) {
+    let can_cascade = WriteEvents::from_facts(facts, catalog).can_cascade();
+    for write in &facts.writes {
+        let mut reached = relation_and_descendants(catalog, write.oid);
+        if can_cascade {
+            reached = add_fk_cascade_targets(catalog, reached);
+        }
+
+        let tables = reached.into_iter().filter_map(|oid| catalog.relation_by_oid(oid));
+        let outside = tables.filter(|table| table.schema != write.schema);
+        facts.ddl.schemas.extend(outside.map(|table| Some(table.schema.clone())));
+    }
+}
+
 /// Adds the relations whose rows follow a change by a foreign key's action. Their triggers fire too.
 fn add_fk_cascade_targets(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BTreeSet<u32> {
     let mut open: Vec<u32> = relations.iter().copied().collect();

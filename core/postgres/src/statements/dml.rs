@@ -371,6 +371,14 @@ impl Analyzer<'_> {
                         &mut merge.with_clause,
                     );
                     when.target_list = set_list;
+                } else if when.command_type() == pb::CmdType::CmdInsert {
+                    // An INSERT action never sees the target, which is the level's first entry.
+                    let entries = walk.resolver.levels.last_mut().map(|level| &mut level.entries);
+                    let hidden = entries.map(|entries| entries.remove(0));
+                    when.children(walk);
+                    if let Some((level, hidden)) = walk.resolver.levels.last_mut().zip(hidden) {
+                        level.entries.insert(0, hidden);
+                    }
                 } else {
                     when.children(walk);
                 }

@@ -10,7 +10,7 @@ use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{Catalog, StatementFacts};
 
 use crate::names::search_path::{NameContext, ResolvedRelation};
-use crate::statements::utility;
+use crate::statements::{ddl_side_effects, utility};
 use crate::syntax_tree::parse;
 
 /// DECLARE … WITH HOLD, as the server's grammar encodes it.
@@ -151,7 +151,15 @@ impl GuardrailPass<'_> {
             NodeEnum::TransactionStmt(transaction) => {
                 self.check_transaction_modes(&transaction.options)
             }
-            _ => self.visit_ddl(node),
+            _ => {
+                self.visit_ddl(node);
+                ddl_side_effects::record_ddl_side_effects(
+                    node,
+                    self.catalog,
+                    self.names,
+                    &mut self.facts.ddl,
+                );
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! Analyses queries, writes and utility statements, and records their facts.
 
+mod ddl_side_effects;
 pub(crate) mod dml;
 pub(crate) mod guardrails;
 pub(crate) mod lock_timeout;

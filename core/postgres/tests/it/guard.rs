@@ -196,7 +196,7 @@ fn ddl_reports_the_schema_and_kind_of_its_objects() {
         ("DROP FUNCTION f(int)", "? function"),
         ("DROP FUNCTION reporting.f(int)", "reporting function"),
         ("DROP TRIGGER t ON orders", "public trigger"),
-        ("DROP SCHEMA reporting CASCADE", "reporting schema"),
+        ("DROP SCHEMA reporting CASCADE", "?,reporting schema"),
         ("CREATE SCHEMA reporting", "reporting schema"),
         ("ALTER SCHEMA reporting RENAME TO r2", "r2,reporting schema"),
         ("CREATE SEQUENCE s", "public sequence"),

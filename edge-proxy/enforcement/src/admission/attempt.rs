@@ -345,6 +345,12 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             return AdmissionOutcome::Refuse(refuse_for_full_spool(run));
         };
 
+        if let Some(flows) = &decision.flows {
+            for flow in enforcer.admission.take_unrecorded_flows(flows) {
+                enforcer.recorder.write_flow(number, &flow, journal, now);
+            }
+        }
+
         // A disclosure records that the client may have seen sensitive values. Some are known
         // before the statement runs, and the collector finds the others in the reply. It remembers
         // a write, because a deferred constraint can quote the written values later.

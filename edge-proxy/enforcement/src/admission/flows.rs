@@ -1,8 +1,11 @@
 //! Keeps a statement that copies sensitive data waiting until every edge masks its targets (E12).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use writ_model::flow::ColumnFlow;
+use writ_audit::lineage::FlowEnds;
+use writ_decision::flows::StatementFlows;
+use writ_model::flow::{ColumnFlow, FlowKind};
 use writ_model::{DurationMs, PrincipalKind};
 
 use super::attempt::{AdmissionAttempt, Outcome};
@@ -16,6 +19,9 @@ use crate::diagnostic::DiagnosticMessage;
 /// The time for which the request about an exposure stays open if its statement cannot wait. A job that fails at night is
 /// decided the next day.
 const UNATTENDED_REQUEST_LIFETIME: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+
+/// The most flows that a session remembers as recorded. It then starts over, and records some again.
+const RECORDED_FLOWS_MAX: usize = 1_024;
 
 /// A request to the control plane to publish flows of sensitive data.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +39,8 @@ pub struct FlowPublication {
 pub(super) struct Publications {
     count: u64,
     current: Option<TagWait>,
+    /// The flows that the audit log has for this session.
+    recorded: BTreeSet<(FlowKind, ColumnFlow)>,
 }
 
 /// The publication that the current statement has asked for.
@@ -51,6 +59,19 @@ pub(super) enum TagProgress {
 }
 
 impl<D> Admission<D> {
+    /// Returns those of a statement's flows that the session has not recorded yet, and counts them as recorded.
+    pub(super) fn take_unrecorded_flows(&mut self, flows: &StatementFlows) -> Vec<FlowEnds> {
+        let recorded = &mut self.publications.get_or_insert_default().recorded;
+        let unrecorded: Vec<_> = flows.lineage.difference(recorded).cloned().collect();
+        if !unrecorded.is_empty() && recorded.len() > RECORDED_FLOWS_MAX {
+            recorded.clear();
+        }
+
+        let ends = unrecorded.iter().map(|(kind, flow)| FlowEnds::new(*kind, flow)).collect();
+        recorded.extend(unrecorded);
+        ends
+    }
+
     pub(super) fn tag_wait(&self) -> Option<&TagWait> {
         self.publications.as_ref()?.current.as_ref()
     }

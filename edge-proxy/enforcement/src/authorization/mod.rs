@@ -2,6 +2,7 @@
 
 pub(crate) mod connect_cache;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -178,7 +179,7 @@ impl Authorization {
         let (actor, limits) = client.check_may_connect(inputs, now, usage)?;
         let delegated = client.delegated.as_deref();
         let role = mapped_role(inputs.database, &actor, delegated)?;
-        let is_read_only = limits.read_only || client.channel.is_read_only();
+        let is_read_only = limits.forbids_all_changes() || client.channel.is_read_only();
         let mut accounts =
             UsageAccounts::new(ledger, delegated.map(|it| Arc::clone(&it.delegation)));
         accounts.open_accounts_for_chain(&actor, now);
@@ -203,7 +204,7 @@ impl Authorization {
 
         // Read-only mode and the database role were set up at login, and cannot be changed now. If
         // policy requires either change, the session must end.
-        if limits.read_only && !self.is_read_only {
+        if limits.forbids_all_changes() && !self.is_read_only {
             return Err(AuthorizationError::ReadOnly);
         }
         let role = mapped_role(inputs.database, &actor, self.client.delegated.as_deref())
@@ -304,6 +305,19 @@ impl Authorization {
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.is_read_only
+    }
+
+    /// Returns true if the session may change rows outside the schemas that it owns.
+    #[must_use]
+    pub fn needs_writer_role(&self) -> bool {
+        !self.is_read_only && !self.limits.read_only
+    }
+
+    /// Returns the schemas in which the session manages tables and views.
+    #[must_use]
+    pub fn owned_schemas(&self) -> &BTreeSet<String> {
+        static NO_SCHEMAS: BTreeSet<String> = BTreeSet::new();
+        if self.is_read_only { &NO_SCHEMAS } else { &self.limits.owned_schemas }
     }
 
     /// Returns true if the session gets NULL for a redacted number, date or Boolean.

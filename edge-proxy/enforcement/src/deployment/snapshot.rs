@@ -11,6 +11,7 @@ use writ_decision::flows::ColumnBaseline;
 use writ_decision::sensitivity::KnownColumns;
 use writ_model::approval::deployment::DeploymentReport;
 use writ_model::approval::impact::display_name;
+use writ_model::flow::is_deployment_source;
 use writ_model::mask::UNCLASSIFIED;
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind, Tag};
 
@@ -170,6 +171,12 @@ impl DatabaseSnapshot {
         let mut unclassified = BTreeSet::new();
         let mut tags = BTreeMap::new();
         for sensitivity in sensitive {
+            // The report ends these tags, so it must search their columns for copies like any others.
+            let programs = known.program_sources(&sensitivity.column, &sensitivity.tag);
+            if !programs.is_empty() && programs.into_iter().all(is_deployment_source) {
+                continue;
+            }
+
             if sensitivity.tag.as_str() == UNCLASSIFIED {
                 unclassified.insert(sensitivity.column.clone());
             } else {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use writ_decision::flows::RunColumns;
 use writ_model::delegation::DelegationMeter;
 use writ_model::{
     Actor, Budget, Delegation, Limits, PrincipalId, StatementFacts, StatementKind, Tag, Timestamp,
@@ -17,17 +18,13 @@ pub struct UsageAccounts {
     ledger: Arc<UsageLedger>,
     /// The accounts of the principal and of everyone it acts for.
     accounts: Box<[(PrincipalId, Arc<UsageAccount>)]>,
-    /// The agent's delegation. A deployment has no budget, so it does not count.
+    /// The session's delegation, deployment or run.
     delegation: Option<Arc<Delegation>>,
 }
 
 impl UsageAccounts {
     pub(crate) fn new(ledger: Arc<UsageLedger>, delegation: Option<Arc<Delegation>>) -> Self {
-        Self {
-            ledger,
-            accounts: Box::default(),
-            delegation: delegation.filter(|it| it.deployment.is_none()),
-        }
+        Self { ledger, accounts: Box::default(), delegation }
     }
 
     pub(crate) fn open_accounts_for_chain(&mut self, actor: &Actor, now: Timestamp) {
@@ -51,6 +48,20 @@ impl UsageAccounts {
     #[inline]
     fn delegation(&self) -> Option<(&Delegation, &UsageAccount)> {
         Some((self.delegation.as_ref()?, &self.accounts.first()?.1))
+    }
+
+    /// Like [`Self::delegation`], but only an agent has a budget.
+    #[inline]
+    fn budgeted_delegation(&self) -> Option<(&Delegation, &UsageAccount)> {
+        self.delegation().filter(|(delegation, _)| delegation.acts_for().is_some())
+    }
+
+    /// Returns the columns that the session's run has created through this edge, if it belongs to a run.
+    #[must_use]
+    pub fn run_columns(&self) -> Option<Arc<RunColumns>> {
+        let (run, account) =
+            self.delegation().filter(|(delegation, _)| delegation.job.is_some())?;
+        Some(account.run_columns(&run.id))
     }
 
     /// Returns the tags that the delegation has read so far, in any session.
@@ -121,7 +132,7 @@ impl Budgets for UsageAccounts {
     }
 
     fn exhausted_unit(&self, facts: &StatementFacts, now: Timestamp) -> Option<&'static str> {
-        self.delegation().and_then(|(delegation, account)| {
+        self.budgeted_delegation().and_then(|(delegation, account)| {
             let used = account.delegation_usage(&delegation.id, now).used;
             let cost = statement_cost(facts);
             let left = delegation.budget.remaining_after(used);
@@ -137,7 +148,7 @@ impl Budgets for UsageAccounts {
             return true;
         }
 
-        self.delegation().is_none_or(|(delegation, account)| {
+        self.budgeted_delegation().is_none_or(|(delegation, account)| {
             let max = delegation.budget.rows_changed;
             account.try_charge_delegation(
                 &delegation.id,
@@ -151,7 +162,7 @@ impl Budgets for UsageAccounts {
 
     #[inline]
     fn charge_statement(&self, facts: &StatementFacts, now: Timestamp) {
-        if let Some((delegation, account)) = self.delegation() {
+        if let Some((delegation, account)) = self.budgeted_delegation() {
             account.try_charge_delegation(
                 &delegation.id,
                 DelegationMeter::Statements,

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use writ_decision::flows::RunColumns;
 use writ_model::delegation::{DelegationMeter, DelegationUsage};
 use writ_model::{Budget, DelegationId, PrincipalId, Timestamp, Usage, UsageCounter};
 
@@ -18,6 +19,9 @@ pub const ACCOUNTS_MAX: usize = 65_536;
 /// The default hourly limit on bits of masked values that one principal's rolled-back changes may
 /// leak. Policy can override it.
 pub const LEAKED_BITS_PER_HOUR_MAX: u64 = 1_000;
+
+/// The most runs of one principal whose new columns are remembered. The columns of an earlier one count as existing.
+const REMEMBERED_RUNS_MAX: usize = 128;
 
 /// Usage per window step, keyed by the minute in which the step began.
 pub type UsageByStep = BTreeMap<i64, Usage>;
@@ -99,6 +103,8 @@ pub struct UsageAccount {
     local_total: Mutex<SlidingWindow>,
     /// The counters that are shared across edges.
     shared_counters: Mutex<BTreeMap<UsageCounter, SlidingWindow>>,
+    /// What the principal's latest runs have created. A later run has a greater ID.
+    runs: Mutex<BTreeMap<DelegationId, Arc<RunColumns>>>,
 }
 
 impl Default for UsageAccount {
@@ -106,11 +112,22 @@ impl Default for UsageAccount {
         Self {
             local_total: Mutex::new(SlidingWindow::for_counter(&UsageCounter::Bits)),
             shared_counters: Mutex::default(),
+            runs: Mutex::default(),
         }
     }
 }
 
 impl UsageAccount {
+    /// Returns the columns that a run has created, which its sessions share.
+    pub(crate) fn run_columns(&self, run: &DelegationId) -> Arc<RunColumns> {
+        let mut runs = lock(&self.runs);
+        let columns = Arc::clone(runs.entry(run.clone()).or_default());
+        if runs.len() > REMEMBERED_RUNS_MAX {
+            runs.pop_first();
+        }
+        columns
+    }
+
     /// Adds rows and bytes to the principal's total usage.
     pub fn charge(&self, now: Timestamp, rows: u64, bytes: u64) {
         lock(&self.local_total).add(now, Usage { rows, bytes, bits: 0 });

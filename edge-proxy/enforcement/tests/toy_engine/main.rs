@@ -48,6 +48,8 @@ impl Journal for Records {
     fn write_outcome(&mut self, _: Timestamp, outcome: &OutcomeRef<'_>) {
         self.lines.push(format!("{} {}", outcome.sqlstate.unwrap_or("ok"), outcome.rows));
     }
+    fn write_flow(&mut self, _: Timestamp, _: &writ_audit::lineage::FlowRef<'_>) {}
+
     fn write_disclosure(&mut self, _: Timestamp, it: &writ_audit::disclosure::DisclosureRef<'_>) {
         self.lines.push(format!("disclosure {}", it.digests.len()));
     }
@@ -99,6 +101,7 @@ impl Edge {
                 budget,
                 expires_at: NOW.plus(DurationMs(1_000)),
                 deployment: None,
+                job: None,
             };
             Arc::new(DelegatedContext { delegation: delegation.into(), has_read: [].into() })
         });

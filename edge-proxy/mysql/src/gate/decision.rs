@@ -158,12 +158,14 @@ impl ConstantRecord {
     /// execution: what it touches, what policy decided, and as much of its SQL as is safe to keep.
     ///
     /// `is_masked` is true if the client gets placeholders in place of sensitive values.
+    /// `has_program_values` is true if a run may store sensitive values that it has read.
     fn new(
         text: &[u8],
         analysis: &StatementAnalysis,
         policy: &Decision,
         request: &MysqlRequest<'_>,
         is_masked: bool,
+        has_program_values: bool,
     ) -> Self {
         let facts = &analysis.facts;
         let tags_of = |column: &ColumnRef| request.database.sensitive.tags(column);
@@ -182,6 +184,7 @@ impl ConstantRecord {
         let touched = touched_columns(&profile);
         let is_redacted_by_rule = request.policy.policies.redacts_record(&policy.rules);
         let redact_binds = is_redacted_by_rule
+            || has_program_values
             || may_have_password(facts)
             || may_copy_sensitive(policy, facts)
             || may_involve_sensitive_columns(&touched, facts);
@@ -264,7 +267,9 @@ impl MysqlDecision {
         let mut insertable_masks = std::mem::take(&mut analysis.insertable_masks);
 
         let facts = &analysis.facts;
-        let record = ConstantRecord::new(text, &analysis, &policy, request, is_masked);
+        let has_program_values = flows.as_ref().is_some_and(|it| it.may_have_program_values());
+        let record =
+            ConstantRecord::new(text, &analysis, &policy, request, is_masked, has_program_values);
 
         // A client may write back what it was shown: a mask (a placeholder for a whole value), or
         // screened text (text with its sensitive parts hidden). That would destroy real data, so

@@ -42,9 +42,18 @@ impl MysqlGate {
             LoginKind::Main => false,
             // The privilege to see triggers is also that to create them. Without it, a dump would silently have none.
             _ if decision.session.describes_on_main_login => true,
-            LoginKind::Writer => needs_main_login(&decision.facts),
+            LoginKind::Writer => needs_main_login(&decision.facts) && !self.runs_as_owner(decision),
             LoginKind::Restricted => false,
         }
+    }
+
+    /// Returns true if a statement needs no approval, and changes only schemas that the session's account manages.
+    fn runs_as_owner(&self, decision: &MysqlDecision) -> bool {
+        let Some(role) = &self.role else { return false };
+        let changed = decision.facts.changed_schemas();
+        decision.policy.verdict == Verdict::Allow
+            && !changed.is_empty()
+            && changed.iter().all(|schema| role.owned_schemas.contains_key(*schema))
     }
 
     /// Returns true if the tables or their classification have changed since the account's grants were last updated.
@@ -97,14 +106,19 @@ impl MysqlGate {
             return None;
         }
 
-        let kind = if self.authorization().is_read_only() {
+        let kind = if !self.authorization().needs_writer_role() {
             LoginKind::Restricted
         } else if self.may_run_ddl_without_approval(now) {
             return None;
         } else {
             LoginKind::Writer
         };
-        Some(LimitedRole::new(settings, kind, self.access.clone()))
+        Some(LimitedRole::owning(
+            settings,
+            kind,
+            self.access.clone(),
+            self.authorization().owned_schemas(),
+        ))
     }
 
     fn may_run_ddl_without_approval(&self, now: Timestamp) -> bool {
@@ -120,6 +134,7 @@ impl MysqlGate {
             &state.config.policies,
             state.tables.catalog.schemas(),
             &state.database.dbname,
+            self.authorization().owned_schemas(),
         );
         probes.iter().any(|facts| request.evaluate_policy(facts).verdict == Verdict::Allow)
     }

@@ -108,11 +108,12 @@ impl EngineGate for MysqlGate {
     }
 
     fn check_login(&self, now: Timestamp) -> Result<(), AuthorizationError> {
+        let owned = self.authorization().owned_schemas();
         let reason = match &self.role {
             None if self.least_privileged_role(now).is_some() => {
                 "your access has changed, and this session's database account has too many privileges for it"
             }
-            Some(role) if role.access != self.access => {
+            Some(role) if role.access != self.access || !role.owned_schemas.keys().eq(owned) => {
                 "your access has changed, so your sessions now use another database account"
             }
             None | Some(_) => return Ok(()),
@@ -151,6 +152,8 @@ impl MysqlGate {
             flows: SessionFlowState::default(),
             decisions: DecisionCache::new(CACHE_BYTES_MAX, Arc::default()),
         };
+
+        gate.flows.run = gate.authorization().accounts().run_columns();
 
         // Choosing the database account needs a complete gate, so the `None` above is only
         // provisional.
@@ -391,12 +394,17 @@ impl MysqlGate {
     }
 
     /// Tells the delegation, if there is one, which tags a statement reads.
-    pub(crate) fn note_tags_read(&self, facts: &StatementFacts, now: Timestamp) {
-        if self.authorization().client().delegated.is_some()
-            && self.authorization().deployment().is_none()
-        {
+    pub(crate) fn note_tags_read(&self, decision: &MysqlDecision, now: Timestamp) {
+        if let Some(flows) = &decision.flows {
+            self.authorization().accounts().note_tags_read(&flows.returned_tags, now);
+        }
+        if self.authorization().client().delegating_person().is_some() {
             self.authorization().accounts().note_tags_read(
-                &tags_read_by_statement(facts, &self.state().tables.sensitive, &self.masks),
+                &tags_read_by_statement(
+                    &decision.facts,
+                    &self.state().tables.sensitive,
+                    &self.masks,
+                ),
                 now,
             );
         }

@@ -74,7 +74,8 @@ impl ScriptPlanner for MysqlGate {
     fn script_impact(&self, decisions: &[&MysqlDecision]) -> Option<Impact> {
         let writes = decisions.iter().flat_map(|it| it.written_tables()).collect();
         let mut impact = Impact { writes, ..Impact::default() };
-        impact.truncate();
+        let tables = &self.state().tables;
+        tables.known.add_downstream_copies(&tables.catalog.shared, &mut impact);
         Some(impact)
     }
 }

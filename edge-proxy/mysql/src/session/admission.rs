@@ -526,7 +526,7 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
     }
 
     fn on_admitted(&mut self, decision: &MysqlDecision, _: AdmissionKind) {
-        self.session.gate.note_tags_read(&decision.facts, self.cx.now);
+        self.session.gate.note_tags_read(decision, self.cx.now);
         self.session.gate.note_retained_values(decision);
     }
 }

@@ -29,6 +29,8 @@ pub(super) struct ImplicitCodeJson {
     dependencies: Vec<(u32, i16, u32, i16)>,
     keys: Vec<KeyRow>,
     ordering_indexes: Vec<(u32, String, Vec<i16>)>,
+    #[serde(default)]
+    dependents: Vec<(u32, u32)>,
     versions: VersionsJson,
     /// Without them, no view can be declared safe.
     #[serde(default)]
@@ -118,6 +120,7 @@ impl ImplicitCodeJson {
             dependencies,
             keys: self.keys.into_iter().map(constraint_from_row).collect::<Result<_, _>>()?,
             ordering_indexes,
+            dependents: self.dependents,
             versions: versions_from_json(self.versions),
             view_inputs: self.view_inputs,
         })

@@ -163,6 +163,30 @@
         WHERE e.evtenabled OPERATOR(pg_catalog.<>) 'D'::pg_catalog."char"
           AND e.evtevent OPERATOR(pg_catalog.<>) 'login'::pg_catalog.name
       ) AS h),
+    'dependents', ARRAY(
+      SELECT pg_catalog.json_build_array(p.relation::pg_catalog.int8, p.dependent::pg_catalog.int8)
+      FROM (
+        -- An object can depend on a relation, on its row type, or on an array of that type.
+        SELECT DISTINCT COALESCE(e.typrelid, y.typrelid, d.refobjid) AS relation, COALESCE(CASE
+          WHEN d.classid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid THEN d.objid
+          WHEN d.classid OPERATOR(pg_catalog.=) 2618::pg_catalog.oid THEN (SELECT x.ev_class FROM pg_catalog.pg_rewrite AS x WHERE x.oid OPERATOR(pg_catalog.=) d.objid)
+          WHEN d.classid OPERATOR(pg_catalog.=) 2606::pg_catalog.oid THEN (SELECT x.conrelid FROM pg_catalog.pg_constraint AS x WHERE x.oid OPERATOR(pg_catalog.=) d.objid)
+          WHEN d.classid OPERATOR(pg_catalog.=) 2604::pg_catalog.oid THEN (SELECT x.adrelid FROM pg_catalog.pg_attrdef AS x WHERE x.oid OPERATOR(pg_catalog.=) d.objid)
+          WHEN d.classid OPERATOR(pg_catalog.=) 2620::pg_catalog.oid THEN (SELECT x.tgrelid FROM pg_catalog.pg_trigger AS x WHERE x.oid OPERATOR(pg_catalog.=) d.objid)
+          WHEN d.classid OPERATOR(pg_catalog.=) 3256::pg_catalog.oid THEN (SELECT x.polrelid FROM pg_catalog.pg_policy AS x WHERE x.oid OPERATOR(pg_catalog.=) d.objid)
+          END, 0::pg_catalog.oid) AS dependent
+        FROM pg_catalog.pg_depend AS d
+        LEFT JOIN pg_catalog.pg_type AS y ON d.refclassid OPERATOR(pg_catalog.=) 1247::pg_catalog.oid AND y.oid OPERATOR(pg_catalog.=) d.refobjid
+        LEFT JOIN pg_catalog.pg_type AS e ON e.oid OPERATOR(pg_catalog.=) y.typelem
+        WHERE d.refclassid OPERATOR(pg_catalog.=) ANY ('{1247,1259}'::pg_catalog.oid[]) AND d.refobjid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
+          -- Partitions, indexes and serial sequences depend on their table automatically.
+          AND (d.deptype OPERATOR(pg_catalog.=) 'n'::pg_catalog."char"
+            OR (d.classid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid AND d.deptype OPERATOR(pg_catalog.=) 'a'::pg_catalog."char"))
+      ) AS p
+      WHERE p.relation OPERATOR(pg_catalog.<>) ALL (ARRAY[0::pg_catalog.oid, p.dependent])
+        AND NOT EXISTS (SELECT FROM pg_catalog.pg_class AS c WHERE c.oid OPERATOR(pg_catalog.=) p.dependent
+          AND (c.relpersistence OPERATOR(pg_catalog.=) 't'::pg_catalog."char" OR c.relkind OPERATOR(pg_catalog.=) ANY ('{i,I}'::pg_catalog."char"[])))
+      ORDER BY p.relation, p.dependent),
     'volatile_built_ins', ARRAY(
       SELECT f.oid::pg_catalog.int8 FROM pg_catalog.pg_proc AS f
       WHERE f.provolatile OPERATOR(pg_catalog.=) 'v'::pg_catalog."char"

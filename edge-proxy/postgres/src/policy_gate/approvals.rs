@@ -84,7 +84,10 @@ impl ApprovalSupport for PolicyGate {
             .iter()
             .filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)));
         self.evaluator.with_impact_context(|context| {
-            writ_postgres::assess_impact(&texts.collect::<Vec<_>>(), context)
+            let mut impact = writ_postgres::assess_impact(&texts.collect::<Vec<_>>(), context);
+            let known = self.evaluator.inputs.state().classified_catalog().known;
+            known.add_downstream_copies(context.catalog, &mut impact);
+            impact
         })
     }
 

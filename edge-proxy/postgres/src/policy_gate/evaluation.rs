@@ -13,6 +13,7 @@ use writ_model::{
 };
 use writ_policy::RequestContext;
 use writ_postgres::decision::{DecisionOutcome, DecisionRequest};
+use writ_postgres::hardening::replace_own_schema_creation;
 use writ_postgres::{Analysis, ShapeTemplate, StatementHints};
 
 use super::login_choice::SESSION_LOGIN_QUERY;
@@ -57,11 +58,16 @@ impl StatementEvaluator {
         // complete decision on earlier SQL with the same facts, if the verdict came from the cache.
         let analysis = request.analyze(sql);
         let mut source = DecisionSource::default();
-        let outcome = request.decide_analyzed(sql, &analysis, |facts| {
+        let mut outcome = request.decide_analyzed(sql, &analysis, |facts| {
             let (policy, policy_source) = self.evaluate_policy(&request, text, facts);
             source = policy_source;
             policy
         });
+        if let Some(role) = &self.role
+            && let Some(replacement) = replace_own_schema_creation(sql, &outcome.facts, role)
+        {
+            outcome.qualified = Some(replacement);
+        }
 
         // Copying that earlier decision is cheaper than building a new one. It is not valid if a
         // row estimate or a hint (such as a bind value) is involved, because the facts omit those.
@@ -477,8 +483,8 @@ fn matches_cached_decision(
         flows,
     } = outcome;
 
-    // Rewritten SQL, flows, and the written values that may be masks, are specific to one SQL string.
-    if rewritten.is_some() || flows.is_some() || !mask_write_backs.is_empty() {
+    // Rewritten SQL, and the written values that may be masks, are specific to one SQL string.
+    if rewritten.is_some() || *flows != cached.flows || !mask_write_backs.is_empty() {
         return false;
     }
 

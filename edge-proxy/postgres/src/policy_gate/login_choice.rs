@@ -63,7 +63,7 @@ impl StatementEvaluator {
                 return None;
             }
 
-            let kind = if authorization.is_read_only() {
+            let kind = if !authorization.needs_writer_role() {
                 LoginKind::Restricted
             } else if self.may_run_ddl_without_approval() {
                 return None;
@@ -80,7 +80,8 @@ impl StatementEvaluator {
                 sensitive: state.sensitive_columns(),
             };
             let access = masks.and_then(|masks| evaluator.access_for_session(masks).ok());
-            Some(Arc::new(LimitedRole::new(settings, kind, access.unwrap_or_default())))
+            let owned = authorization.owned_schemas();
+            Some(Arc::new(LimitedRole::owning(settings, kind, access.unwrap_or_default(), owned)))
         });
         chosen.clone()
     }
@@ -123,7 +124,8 @@ impl StatementEvaluator {
         let state = self.inputs.state();
         let known =
             state.roles.iter().flat_map(|(_, privileges)| &privileges.schemas).map(String::as_str);
-        ddl_probes(&state.config.policies, known, "public").iter().any(|facts| {
+        let owned = self.inputs.authorization().owned_schemas();
+        ddl_probes(&state.config.policies, known, "public", owned).iter().any(|facts| {
             question.apply_session_rules(facts, question.evaluate_policy(facts)).0.verdict
                 == Verdict::Allow
         })

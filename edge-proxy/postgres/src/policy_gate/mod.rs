@@ -134,6 +134,9 @@ impl PolicyGate {
             Self { shape: StatementShape::default(), default_path: Arc::default(), evaluator };
 
         gate.evaluator.role = gate.evaluator.least_privileged_role();
+        if let Some(columns) = gate.evaluator.inputs.authorization().accounts().run_columns() {
+            gate.evaluator.earlier_statements.get_or_insert_default().flows.run = Some(columns);
+        }
         gate.set_names(names);
         gate.switch_decision_cache_scope(now);
         Ok(gate)
@@ -221,10 +224,10 @@ impl StatementEvaluator {
     fn is_uncacheable(&self, text: &[u8], decision: &PostgresDecision) -> bool {
         // A rename depends on what the name recently referred to, and stopping a session depends on
         // whether it exists. A copy of the catalog is too large to keep, and a session's label must
-        // not reach other sessions. Statements with the same facts can have different flows.
+        // not reach other sessions. Some flows depend on the session.
         let is_rename = !decision.facts.ddl.moves.is_empty();
         is_rename
-            || decision.flows.is_some()
+            || decision.flows.as_ref().is_some_and(|flows| !flows.is_repeatable())
             || decision.stop_request.is_some()
             || text == CATALOG_SNAPSHOT_QUERY.as_bytes()
             || self.embeds_session_label(&decision.facts)
@@ -561,15 +564,19 @@ impl Gate for PolicyGate {
             if let Some(used) = &earlier.used_columns {
                 used.record_statement(crate::ENGINE, facts);
             }
-            if let (None, Ok(masks)) =
-                (self.evaluator.inputs.authorization().deployment(), &self.evaluator.scope.masks)
+            let accounts = self.evaluator.inputs.authorization().accounts();
+            if let Some(flows) = &decision.flows {
+                accounts.note_tags_read(&flows.returned_tags, now);
+            }
+            if let (Some(_), Ok(masks)) =
+                (delegated.delegation.acts_for(), &self.evaluator.scope.masks)
             {
                 let tags = writ_decision::tags_read_by_statement(
                     facts,
                     self.evaluator.sensitive_columns(),
                     masks,
                 );
-                self.evaluator.inputs.authorization().accounts().note_tags_read(&tags, now);
+                accounts.note_tags_read(&tags, now);
             }
         }
     }

@@ -40,8 +40,9 @@ pub(super) fn build_decision(
     let touched = touched_columns(&profile);
 
     // The record omits literals and bind values if they may be sensitive.
-    let redact_binds =
-        may_involve_sensitive_columns(&touched, &facts) || may_copy_sensitive(&policy, &facts);
+    let redact_binds = may_involve_sensitive_columns(&touched, &facts)
+        || may_copy_sensitive(&policy, &facts)
+        || outcome.flows.as_ref().is_some_and(|flows| flows.may_have_program_values());
     profile.text = sql_for_audit_record(text, &facts, redact_binds);
     if redact_binds {
         redact_profile(&mut profile, &facts);

@@ -37,6 +37,8 @@ impl Journal for MemoryJournal {
         self.lines.push(format!("outcome {} {state} {}", outcome.statement, outcome.rows));
     }
 
+    fn write_flow(&mut self, _: Timestamp, _: &writ_audit::lineage::FlowRef<'_>) {}
+
     fn write_disclosure(&mut self, _at: Timestamp, it: &writ_audit::disclosure::DisclosureRef<'_>) {
         self.seq += 1;
         self.lines.push(format!(

@@ -179,8 +179,9 @@ fn render_statement_origin(row: &LakeRow) -> Markup {
         format!("{}, under configuration epoch {}", row.text("source"), row.text("epoch"));
 
     html! {
-        // Only an agent's statement has a delegation, which states its purpose.
-        @if !delegation_id.is_empty() {
+        @if delegation_id.starts_with(writ_model::delegation::RUN_ID_PREFIX) {
+            (detail_entry("Job", &html! { a href={ "/agents/runs/" (delegation_id) } { (Untrusted(row.text("purpose"))) } }))
+        } @else if !delegation_id.is_empty() {
             @let delegation_url = view::query_url("/agents", &[("delegation", delegation_id)]);
             (detail_entry("Purpose", &html! {
                 a href=(delegation_url) { (Untrusted(row.text("purpose"))) }

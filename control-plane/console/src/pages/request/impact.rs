@@ -11,12 +11,10 @@ use writ_proto::v1;
 
 use crate::error::PageResult;
 use crate::user::SignedInUser;
+use crate::view::graph::{GraphArrow, GraphNode, LayeredGraph};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
 use crate::view::{detail_entry, pluralize, text_detail_entry, time};
 
-/// The longest name and the longest caption that fit into a node, in characters.
-const NAME_CHARS_MAX: usize = 19;
-const CAPTION_CHARS_MAX: usize = 25;
 /// The longest that the page waits for the lake. The next update shows a later answer.
 const LAKE_WAIT: Duration = Duration::from_millis(300);
 
@@ -24,30 +22,15 @@ const LAKE_WAIT: Duration = Duration::from_millis(300);
 const NODES_MAX: usize = 14;
 const COLUMNS_MAX: usize = 4;
 
-/// The size of a node, and the distance between the corners of neighbors, in pixels.
-const NODE_SIZE: (usize, usize) = (164, 46);
-const NODE_SPACING: (usize, usize) = (208, 58);
-
 /// The query for the users of a request's tables. One query serves all updates of the page.
 pub(crate) struct RecentUsersLookup {
     request_id: String,
     list: Shared<BoxFuture<'static, Option<Markup>>>,
 }
 
-/// A table, a view or a sensitive column in the graph.
-struct GraphNode {
-    name: String,
-    caption: String,
-    class: &'static str,
-    column: usize,
-}
-
-/// The nodes, and the arrows between them by index.
+/// The graph of an impact report.
 #[derive(Default)]
-struct LineageGraph {
-    nodes: Vec<GraphNode>,
-    arrows: Vec<(usize, usize)>,
-}
+struct LineageGraph(LayeredGraph);
 
 impl LineageGraph {
     /// Builds the graph that shows an approver what a statement affects: the sensitive columns that
@@ -92,7 +75,7 @@ impl LineageGraph {
     }
 
     fn find_node(&self, name: &str) -> Option<usize> {
-        self.nodes.iter().position(|node| node.name == name)
+        self.0.nodes.iter().position(|node| node.name == display_name(name))
     }
 
     /// Adds a node to the right of `from`, unless it exists, and an arrow to it.
@@ -100,84 +83,15 @@ impl LineageGraph {
         let Some(from) = from.map_or(Some(None), |from| self.find_node(from).map(Some)) else {
             return;
         };
-        let column = from.map_or(0, |from| self.nodes[from].column + 1);
-        if self.find_node(name).is_none() && self.nodes.len() < NODES_MAX && column < COLUMNS_MAX {
-            self.nodes.push(GraphNode { name: name.to_owned(), caption, class, column });
+        let column = from.map_or(0, |from| self.0.nodes[from].column + 1);
+        if self.find_node(name).is_none() && self.0.nodes.len() < NODES_MAX && column < COLUMNS_MAX
+        {
+            self.0.nodes.push(GraphNode { name: display_name(name), caption, class, column });
         }
-        let arrow = from
-            .zip(self.find_node(name))
-            .filter(|(from, to)| self.nodes[*from].column < self.nodes[*to].column);
-        self.arrows.extend(arrow.filter(|arrow| !self.arrows.contains(arrow)));
-    }
-
-    /// Returns the top left corner of a node. Each column is centered.
-    fn node_position(&self, index: usize) -> (usize, usize) {
-        let column = self.nodes[index].column;
-        let row = self.nodes[..index].iter().filter(|node| node.column == column).count();
-        (
-            1 + column * NODE_SPACING.0,
-            1 + row * NODE_SPACING.1
-                + (self.max_nodes_per_column() - self.count_nodes_in_column(column))
-                    * NODE_SPACING.1
-                    / 2,
-        )
-    }
-
-    fn count_nodes_in_column(&self, column: usize) -> usize {
-        self.nodes.iter().filter(|node| node.column == column).count()
-    }
-
-    fn max_nodes_per_column(&self) -> usize {
-        (0..COLUMNS_MAX).map(|column| self.count_nodes_in_column(column)).max().unwrap_or(0)
-    }
-
-    /// Renders the graph as an SVG image. Each node is a box with a name above a caption.
-    fn render(&self) -> Markup {
-        // The image has a margin of one pixel on each side.
-        let last_column = self.nodes.iter().map(|node| node.column).max().unwrap_or(0);
-        let last_row = self.max_nodes_per_column().saturating_sub(1);
-        let (node_width, node_height) = NODE_SIZE;
-        let (column_spacing, row_spacing) = NODE_SPACING;
-        let width = last_column * column_spacing + node_width + 2;
-        let height = last_row * row_spacing + node_height + 2;
-
-        html! {
-            .scroll.lineage role="group" aria-label="Lineage graph" tabindex="0" {
-                svg aria-hidden="true" width=(width) viewBox={ "0 0 " (width) " " (height) } {
-                    @for (from, to) in &self.arrows { path d=(self.arrow_path(*from, *to)) {} }
-                    @for (index, node) in self.nodes.iter().enumerate() {
-                        @let (x, y) = self.node_position(index);
-                        @let name = truncate_text(&display_name(&node.name), NAME_CHARS_MAX);
-                        @let caption = truncate_text(&node.caption, CAPTION_CHARS_MAX);
-                        g class=(node.class) {
-                            rect x=(x) y=(y) width=(node_width) height=(node_height) rx="8" {}
-                            text.name x=(x + 10) y=(y + 19) { (name) }
-                            text x=(x + 10) y=(y + 36) { (caption) }
-                        }
-                    }
-                }
-            }
+        if let Some((from, to)) = from.zip(self.find_node(name)) {
+            self.0.add_arrow(GraphArrow { from, to, label: String::new(), is_uncertain: false });
         }
     }
-
-    /// Returns the SVG path of a curved arrow between the nodes with the indexes `from` and `to`.
-    fn arrow_path(&self, from: usize, to: usize) -> String {
-        let (from_left, from_top) = self.node_position(from);
-        let (to_left, to_top) = self.node_position(to);
-
-        // The arrow leaves the right side of one node, and ends just before the other's left side.
-        let x1 = from_left + NODE_SIZE.0;
-        let y1 = from_top + NODE_SIZE.1 / 2;
-        let x2 = to_left - 2;
-        let y2 = to_top + NODE_SIZE.1 / 2;
-        let middle = x1.midpoint(x2);
-        format!("M{x1} {y1}C{middle} {y1} {middle} {y2} {x2} {y2}m-5 -4l5 4l-5 4")
-    }
-}
-
-fn truncate_text(text: &str, chars_max: usize) -> String {
-    let kept = text.chars().take(chars_max - usize::from(text.chars().count() > chars_max));
-    kept.chain((text.chars().count() > chars_max).then_some('…')).collect()
 }
 
 /// Renders a template's terms and the impact report. `users` is the result of [`render_recent_table_users`].
@@ -190,7 +104,7 @@ pub(super) fn render_report(request: &v1::ApprovalRequest, users: Option<&Markup
         @if let Some(impact) = request.impact().filter(|impact| !impact.sections().is_empty()) {
             @let graph = LineageGraph::from_impact(&impact);
             h3 { "Impact" }
-            @if !graph.arrows.is_empty() { (graph.render()) }
+            @if !graph.0.arrows.is_empty() { (graph.0.render()) }
             dl.facts {
                 @for (title, lines) in impact.sections().into_iter().filter(|(title, _)| !super::details::MEASURED_SECTIONS.contains(title)) {
                     (detail_entry(title, &html! { @for line in &lines { div { (Untrusted(line)) } } }))

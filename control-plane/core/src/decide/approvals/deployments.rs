@@ -198,7 +198,8 @@ fn decide_start(
     // The token carries a delegation, which gives the tool its access until the deployment's end.
     let until = at.plus(deployment.duration);
     let terms = build_delegation(state, approval, deployment, until)?;
-    let token = build_token(approval, IssuedDelegation { terms, login });
+    let token =
+        build_token(approval, IssuedDelegation { terms, login, labels: Default::default() });
     let summary = summarize_start(request, deployment, &approvers);
 
     Ok(vec![
@@ -225,6 +226,7 @@ fn build_delegation(
         purpose: request.reason.clone(),
         budget: DelegationAmounts::default(),
         expires_at: until,
+        job: None,
         deployment: Some(Box::new(DeploymentTerms {
             database: request.database.clone(),
             allowance: deployment.allowance.clone(),
@@ -311,7 +313,12 @@ fn decide_edge_report(
     report.merge(edge_report.clone());
     let copies = std::mem::take(&mut report.copies);
 
+    let is_last_part = copies.len() < REPORT_COPIES_MAX;
     let mut events = tag_copies(state, &database, id, copies);
+    if is_last_part {
+        events.extend(crate::decide::databases::flows::release_flows(state, &database, id));
+    }
+
     // A report that adds nothing is not logged again.
     if run.report.as_ref() != Some(&report) {
         events.push(Event::DeploymentReported { id: id.clone(), report: Box::new(report) });

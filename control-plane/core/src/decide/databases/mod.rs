@@ -83,6 +83,17 @@ pub(super) fn decide(
                 reason,
             )
         }
+        DatabaseCommand::ConfirmDerived { database, job, names, kept, reason } => {
+            require_group_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
+            flows::confirm_derived(
+                state,
+                state.find_database(database)?.0,
+                job,
+                names,
+                kept,
+                reason,
+            )
+        }
         DatabaseCommand::ResetClassification { database, column } => {
             require_group_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
             let (key, _) = state.find_database(database)?;

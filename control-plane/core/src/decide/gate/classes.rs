@@ -53,6 +53,8 @@ macro_rules! node_reports {
             | Event::ClassificationDetected { .. }
             | Event::FlowsRecorded { .. }
             | Event::FlowsConfirmed { .. }
+            | Event::FlowsReleased { .. }
+            | Event::RunEnded { .. }
             | Event::EpochPassed { .. }
             | Event::LogRestored {}
             | Event::RecordsDiverged { .. }

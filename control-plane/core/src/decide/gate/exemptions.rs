@@ -65,6 +65,7 @@ pub(super) fn is_exempt(state: &ControlState, command: &Command, event: &Event) 
             | DatabaseCommand::SetDatabase { .. }
             | DatabaseCommand::RemoveDatabase { .. }
             | DatabaseCommand::OverrideClassification { .. }
+            | DatabaseCommand::ConfirmDerived { .. }
             | DatabaseCommand::ResetClassification { .. },
         )
         | Command::Monitoring(
@@ -252,6 +253,7 @@ fn is_identity_command_exempt(command: &IdentityCommand, event: &Event) -> bool 
         | IdentityCommand::UseInvitation { .. }
         | IdentityCommand::IssueToken { .. }
         | IdentityCommand::RevokeToken { .. }
+        | IdentityCommand::EndRun { .. }
         | IdentityCommand::Review { .. }
         | IdentityCommand::EndTokens { .. } => false,
     }

@@ -4,44 +4,87 @@
 //! that it shares with its person. The registered chain of an agent names its sponsor, and applies
 //! only to tokens without a delegation.
 
+use std::collections::BTreeMap;
+
 use writ_model::delegation::{LIFETIME_MAX, PURPOSE_BYTES_MAX};
-use writ_model::{Delegation, PrincipalKind, Timestamp};
+use writ_model::{Delegation, DelegationId, PrincipalId, PrincipalKind, Timestamp};
 
 use super::tokens;
 use crate::command::CommandContext;
 use crate::event::Event;
 use crate::state::ControlState;
 use crate::types::actor::ActorName;
+use crate::types::identity::delegations::IssuedDelegation;
 use crate::types::identity::tokens::IssuedToken;
 use crate::types::refusal::Refusal;
 
 /// The maximum number of active delegations per person.
 const DELEGATIONS_PER_PERSON_MAX: usize = 100;
 
-/// Decides the start of a delegation, in which `person` lets the agent that holds `token` act for
-/// them.
+/// The most labels of a run, and the most bytes in a label's name or value.
+const LABELS_MAX: usize = 16;
+const LABEL_BYTES_MAX: usize = 256;
+
+/// Checks that `person` may let `holder` act under a delegation, and starts it in their own name.
+fn check_parties(
+    state: &ControlState,
+    actor: &ActorName,
+    holder: &PrincipalId,
+    terms: &Delegation,
+) -> Result<(), Refusal> {
+    let person = &terms.person;
+    let is_own = *actor == ActorName::Principal(person.clone());
+    let forbidden = |required: &str| Refusal::Forbidden {
+        actor: actor.to_string(),
+        required: required.to_owned(),
+    };
+
+    if terms.job.is_some() {
+        if !is_own || holder != person || person.kind() == PrincipalKind::Agent {
+            return Err(forbidden("the users and services: an agent cannot start a run"));
+        }
+        state.resolve_actor_chain(person)?;
+        return Ok(());
+    }
+
+    if !is_own || person.kind() != PrincipalKind::User {
+        return Err(forbidden("the users: only a person can delegate to an agent"));
+    }
+    writ_model::config::resolve_delegated_actor(state, holder, Some(person))?;
+    if holder.kind() != PrincipalKind::Agent {
+        return Err(Refusal::Invalid(format!(
+            "{holder} is not an agent; name one such as agent:assistant"
+        )));
+    }
+    Ok(())
+}
+
+fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Refusal> {
+    let is_valid = |text: &String| {
+        !text.is_empty() && text.len() <= LABEL_BYTES_MAX && !text.chars().any(char::is_control)
+    };
+    if labels.len() <= LABELS_MAX && labels.keys().chain(labels.values()).all(is_valid) {
+        return Ok(());
+    }
+    Err(Refusal::Invalid(format!(
+        "a run can have {LABELS_MAX} labels, whose names and values are one line of 1 to {LABEL_BYTES_MAX} bytes"
+    )))
+}
+
+/// Decides the start of a delegation, in which a person lets the agent that holds `token` act for
+/// them, or of a run.
 pub(super) fn start(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     token: &IssuedToken,
-    Delegation { person, purpose, budget, expires_at, .. }: &Delegation,
+    IssuedDelegation { terms, labels, .. }: &IssuedDelegation,
 ) -> Result<Vec<Event>, Refusal> {
-    // Only a user can delegate, and only in their own name.
-    let is_own_delegation = *actor == ActorName::Principal(person.clone());
-    if !is_own_delegation || person.kind() != PrincipalKind::User {
-        let required = "the users: only a person can delegate to an agent".to_owned();
-        return Err(Refusal::Forbidden { actor: actor.to_string(), required });
-    }
-
-    // The agent and the person must both exist and be enabled.
-    let agent = &token.principal;
-    writ_model::config::resolve_delegated_actor(state, agent, Some(person))?;
+    check_parties(state, actor, &token.principal, terms)?;
+    check_labels(labels)?;
 
     // Validate the terms of the delegation.
+    let Delegation { person, purpose, budget, expires_at, .. } = terms;
     let invalid = |problem: String| Err(Refusal::Invalid(problem));
-    if agent.kind() != PrincipalKind::Agent {
-        return invalid(format!("{agent} is not an agent; name one such as agent:assistant"));
-    }
     if purpose.trim().is_empty() || purpose.len() > PURPOSE_BYTES_MAX {
         return invalid(format!("state the purpose in 1 to {PURPOSE_BYTES_MAX} bytes"));
     }
@@ -52,7 +95,7 @@ pub(super) fn start(
     if !is_valid_expiry {
         return invalid("a delegation lasts at most 24 hours; choose a shorter time".to_owned());
     }
-    if [budget.rows, budget.bytes, budget.statements].contains(&0) {
+    if terms.job.is_none() && [budget.rows, budget.bytes, budget.statements].contains(&0) {
         return invalid("the budgets for rows, bytes and statements must be at least 1".to_owned());
     }
 
@@ -61,7 +104,7 @@ pub(super) fn start(
     let count = delegations.filter(|(_, active)| active.terms.person == *person).count();
     if count >= DELEGATIONS_PER_PERSON_MAX {
         return invalid(format!(
-            "{person} has {count} active delegations, the limit; end some with `writ agent stop`"
+            "{person} has {count} active delegations and runs, the limit; end some with `writ agent stop` or `writ jobs stop`"
         ));
     }
 
@@ -69,7 +112,25 @@ pub(super) fn start(
     Ok(vec![Event::TokenIssued { token: token.clone() }])
 }
 
-/// Returns the events that end the delegations which were started with a single sign-on login.
+/// Decides the end of a run whose program has exited. A run that was stopped or has expired stays as it is.
+pub(super) fn end_run(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    id: &DelegationId,
+    exit_status: i32,
+) -> Result<Vec<Event>, Refusal> {
+    let Some((_, run)) = state.find_active_delegation(id, at) else { return Ok(Vec::new()) };
+    if run.terms.job.is_none() || *actor != ActorName::Principal(run.terms.person.clone()) {
+        let required = "the starter of this run".to_owned();
+        return Err(Refusal::Forbidden { actor: actor.to_string(), required });
+    }
+
+    let mut events = vec![Event::RunEnded { id: id.clone(), exit_status }];
+    events.extend(tokens::revoke(state, actor, at, id.as_str())?);
+    Ok(events)
+}
+
+/// Returns the events that end the delegations which were started with a single sign-on login, or the runs of a token.
 pub(crate) fn end_delegations_of_login(
     state: &ControlState,
     at: Timestamp,

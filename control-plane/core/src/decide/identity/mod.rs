@@ -78,10 +78,13 @@ pub(super) fn decide(
             invitation::redeem(state, actor, at, *hash, key)
         }
         IdentityCommand::IssueToken { token } => match &token.delegation {
-            Some(delegation) => delegations::start(state, by, token, &delegation.terms),
+            Some(delegation) => delegations::start(state, by, token, delegation),
             None => invitation::issue_service_or_agent_token(state, actor, at, token),
         },
         IdentityCommand::RevokeToken { id } => tokens::revoke(state, actor, at, id),
+        IdentityCommand::EndRun { id, exit_status } => {
+            delegations::end_run(state, by, id, *exit_status)
+        }
         IdentityCommand::Review { accounts } => review::decide_access_review(state, by, accounts),
         IdentityCommand::NoteRefused { command, reason, unnamed } => {
             Ok(vec![Event::CommandRefused {

@@ -6,7 +6,7 @@
 use writ_model::ids::PrincipalKind;
 use writ_model::{PrincipalId, Timestamp};
 
-use super::principals;
+use super::{delegations, principals};
 use crate::GROUP_ADMINS;
 use crate::command::CommandContext;
 use crate::event::Event;
@@ -59,7 +59,9 @@ pub(super) fn revoke(
         return Ok(Vec::new());
     }
     let expires_at = known.ok_or_else(unknown)?.token.expires_at;
-    Ok(vec![Event::TokenRevoked { id, expires_at }])
+
+    let runs = delegations::end_delegations_of_login(state, at, &id);
+    Ok([Event::TokenRevoked { id, expires_at }].into_iter().chain(runs).collect())
 }
 
 /// Checks that the issuer `by` may issue another token. One limit applies to each issuer, and one

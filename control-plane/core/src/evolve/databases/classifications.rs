@@ -1,7 +1,7 @@
 //! Applies detected classifications, manual overrides and flows of sensitive data.
 
 use writ_model::config::ColumnClassification;
-use writ_model::flow::FlowStatus;
+use writ_model::flow::{FlowStatus, deployment_source};
 
 use crate::event::{Event, EventEnvelope};
 use crate::persistent_map::PersistentMapExt;
@@ -30,6 +30,11 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         }
         Event::FlowsConfirmed { database, through } => {
             all.update(database, |known| known.flows.confirm_through(*through));
+        }
+        Event::FlowsReleased { database, deployment } => {
+            all.update(database, |known| {
+                known.flows.remove_from(&deployment_source(deployment.as_str()))
+            });
         }
         Event::FlowsDeclaredHarmless { database, flows, .. } => {
             all.update(database, |known| {

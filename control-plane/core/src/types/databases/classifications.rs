@@ -64,7 +64,7 @@ impl ClassifiedColumns {
             }
             if entry.tag.is_none() {
                 entry.tag = flow.tags.first().cloned();
-                entry.reason = format!("filled from {}", flow.source_name());
+                entry.reason = flow.reason();
                 entry.confidence_percent = 100;
                 entry.source = ClassificationSource::Detected;
             }

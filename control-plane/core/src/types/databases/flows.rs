@@ -1,7 +1,9 @@
 //! The flows of sensitive data that are recorded for one database (E12).
 
 use serde::{Deserialize, Serialize};
-use writ_model::flow::{ColumnFlow, FlowStatus, RecordedFlow, is_same_column_name};
+use writ_model::flow::{
+    ColumnFlow, FlowStatus, RecordedFlow, is_deployment_source, is_same_column_name,
+};
 use writ_model::{ColumnRef, Epoch};
 
 use crate::persistent_map::CopyOnWrite;
@@ -90,9 +92,9 @@ impl RecordedFlows {
         self.0.iter().any(|it| it.status == FlowStatus::Pending && it.since <= epoch)
     }
 
-    /// Returns true if a flow into `column` is recorded, whatever its status is.
+    /// Returns true if a lasting flow into `column` is recorded, whatever its status is.
     pub(crate) fn has_flow_into(&self, column: &ColumnRef) -> bool {
-        self.0.iter().any(|it| it.has_target(column))
+        self.0.iter().any(|it| it.has_target(column) && !is_deployment_source(&it.flow.source))
     }
 
     /// Returns true if marking `column` as harmless would end the effect of a flow.
@@ -126,6 +128,10 @@ impl RecordedFlows {
                 Err(index) => self.0.insert(index, stored),
             }
         }
+    }
+
+    pub(crate) fn remove_from(&mut self, source: &ColumnRef) {
+        self.0.retain(|stored| stored.flow.source != *source);
     }
 
     /// Puts the flows into force that were pending in `epoch`.

@@ -55,6 +55,12 @@ impl FlowTracer<'_> {
         };
         self.trace.create_table(&table, &row, exists && !has_option("replace"));
 
+        let like_at = name.tokens.end + usize::from(tokens.is_symbol(name.tokens.end, b'('));
+        if tokens.keyword(like_at) == "like"
+            && let Some(model) = tokens.object_name(like_at + 1)
+        {
+            self.trace.copy_computed_columns(&table, &self.resolve_table(&model));
+        }
         if tokens.is_symbol(name.tokens.end, b'(') && !starts_query(tokens, name.tokens.end) {
             for item in tokens.split_at_commas(inside(tokens, name.tokens.end)) {
                 self.note_if_computed(tokens, item, &table);

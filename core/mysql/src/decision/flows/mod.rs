@@ -38,7 +38,7 @@ pub(crate) fn trace_flows(
     let stores_values = uses_variables || sets_insert_id || has_kind(&[K::Insert, K::Update]);
     let defines_table = context.facts.ddl.kinds.contains("table");
     let may_move_data = defines_table || (stores_values && context.may_read_sensitive_data());
-    if !may_move_data {
+    if !may_move_data && !context.may_involve_program() {
         return None;
     }
 
@@ -55,6 +55,9 @@ pub(crate) fn trace_flows(
         queries_left: QUERIES_MAX,
     };
     tracer.trace_statement(&tokens, 0..tokens.len());
+    if context.facts.rows.has_returning {
+        tracer.trace.return_rows(&Row::unknown(tracer.trace.unknown_sources()));
+    }
     tracer.trace.finish()
 }
 
@@ -94,7 +97,17 @@ impl FlowTracer<'_> {
             }
             "do" => drop(self.trace_value(tokens, start + 1..range.end)),
             "explain" | "describe" | "desc" | "drop" | "delete" => {}
-            _ => drop(self.trace_query(tokens, range)),
+            _ => {
+                let result = self.trace_query(tokens, range.clone());
+                let last = range.end.saturating_sub(1);
+                if tokens.keyword(last.saturating_sub(1)) == "limit"
+                    && tokens.text(last..range.end) == "0"
+                {
+                    self.trace.return_no_rows();
+                } else {
+                    self.trace.return_rows(&result);
+                }
+            }
         }
     }
 

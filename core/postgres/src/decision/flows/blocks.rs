@@ -115,12 +115,16 @@ fn expand_format_call(arguments: &[Word<'_>]) -> Option<String> {
 }
 
 impl FlowTracer<'_> {
-    /// Records what the statements of a DO block store. The block is not parsed as PL/pgSQL: its SQL is found by keyword.
+    /// Records what the statements of a DO block store.
     pub(super) fn trace_block(&mut self, block: &DoStmt) {
-        let Some(words) = plpgsql_do_block_body(block).and_then(|(_, body)| scan_words(body))
-        else {
-            return;
-        };
+        if let Some((_, body)) = plpgsql_do_block_body(block) {
+            self.trace_block_text(body);
+        }
+    }
+
+    /// Records what the body of a block or a function stores. It is not parsed as PL/pgSQL: its SQL is found by keyword.
+    pub(super) fn trace_block_text(&mut self, body: &str) {
+        let Some(words) = scan_words(body) else { return };
 
         // The variables are the outermost level of the scope.
         self.scope.enter();
@@ -153,6 +157,15 @@ impl FlowTracer<'_> {
         if let Some((variable, value)) = split_assignment(words) {
             let row = self.trace_sql(&format!("SELECT {}", join_words(value)));
             return self.assign_variables(&[variable], &row);
+        }
+
+        // These statements evaluate an expression, which can call a function that writes.
+        let is_evaluation =
+            |word: &Word<'_>| matches!(identifier_name(word).as_str(), "perform" | "return");
+        let evaluated = words.iter().position(is_evaluation).and_then(|at| words.get(at + 1..));
+        if let Some(value) = evaluated.filter(|value| split_before_sql(value).is_none()) {
+            self.trace_sql(&format!("SELECT {}", join_words(value)));
+            return;
         }
 
         let Some((before, sql)) = split_before_sql(words) else { return };
@@ -217,7 +230,8 @@ fn split_assignment<'w, 'a>(words: &'w [Word<'a>]) -> Option<(String, &'w [Word<
 
 /// Splits a statement before its SQL, which can follow conditions or the head of a loop.
 fn split_before_sql<'w, 'a>(words: &'w [Word<'a>]) -> Option<(&'w [Word<'a>], &'w [Word<'a>])> {
-    const VERBS: [T; 9] = [
+    const VERBS: [T; 10] = [
+        T::Call,
         T::Select,
         T::With,
         T::Insert,

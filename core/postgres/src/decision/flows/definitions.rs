@@ -81,11 +81,21 @@ impl FlowTracer<'_> {
         let Some(table) = create.relation.as_ref().map(|it| self.name_of_new_relation(it)) else {
             return;
         };
-        for element in &create.table_elts {
-            if let Some(NodeEnum::ColumnDef(column)) = &element.node
-                && is_generated(column)
-            {
-                self.trace.note_computed_column(&table, &column.colname);
+        for element in create.table_elts.iter().chain(&create.inh_relations) {
+            match &element.node {
+                Some(NodeEnum::ColumnDef(column)) if is_generated(column) => {
+                    self.trace.note_computed_column(&table, &column.colname);
+                }
+                Some(NodeEnum::TableLikeClause(pb::TableLikeClause {
+                    relation: Some(model),
+                    ..
+                })) => {
+                    self.trace.copy_computed_columns(&table, &self.resolve_relation(model));
+                }
+                Some(NodeEnum::RangeVar(parent)) => {
+                    self.trace.create_partition(&table, &self.resolve_relation(parent));
+                }
+                _ => {}
             }
         }
     }
@@ -148,6 +158,11 @@ impl FlowTracer<'_> {
             (Action::AtAlterColumnType, Some(NodeEnum::ColumnDef(column))) => {
                 let using = self.trace_value(&mut column.raw_default);
                 self.trace.store(table, Some(&command.name), &using);
+            }
+            (Action::AtAttachPartition, Some(NodeEnum::PartitionCmd(attach))) => {
+                let Some(partition) = &attach.name else { return };
+                let row = self.trace.table_row(&self.resolve_relation(partition), ValueForm::Real);
+                self.trace.store_row(table, &row);
             }
             (Action::AtDetachPartition, Some(NodeEnum::PartitionCmd(detach))) => {
                 let Some(partition) = &detach.name else { return };

@@ -4,6 +4,7 @@
 //! ignores filters, joins, grouping and ordering, which pass on no tag.
 
 mod blocks;
+mod calls;
 mod definitions;
 mod queries;
 mod values;
@@ -36,7 +37,9 @@ pub(crate) fn trace_flows(
     let traced = parse::with_enough_stack(text, crate::REWRITE_EXTRA_DEPTH, || {
         let mut tracer = FlowTracer::new(names, context);
         for raw in &mut parse::parse(text)?.stmts {
-            tracer.trace_optional_statement(raw.stmt.as_deref_mut());
+            if let Some(statement) = raw.stmt.as_deref_mut().and_then(|it| it.node.as_mut()) {
+                tracer.trace_clients_statement(statement);
+            }
         }
         Ok(Some(tracer.trace.finish()))
     });
@@ -50,7 +53,10 @@ fn may_move_sensitive_data(context: &FlowContext<'_>) -> bool {
 
     let stores_values = has_kind(&[K::Insert, K::Update, K::Merge])
         || facts.functions.contains("pg_catalog.set_config");
-    has_kind(&[K::Create, K::Alter, K::AlterNew, K::Do])
+    let calls_user_code = facts.functions.iter().any(|name| !name.starts_with("pg_catalog."));
+    has_kind(&[K::Create, K::Alter, K::AlterNew, K::Do, K::Call])
+        || calls_user_code
+        || context.may_involve_program()
         || (stores_values && context.may_read_sensitive_data())
 }
 
@@ -67,6 +73,10 @@ struct FlowTracer<'a> {
     views: BTreeMap<TableName, Row>,
     /// The sensitive columns that the bodies of the called functions read, by function name.
     function_reads: BTreeMap<String, Sources>,
+    /// The functions whose bodies are being traced, the innermost last.
+    calls: Vec<calls::ActiveCall>,
+    /// The functions whose bodies were traced, by OID, each with the sources of its arguments.
+    traced_calls: Vec<(u32, Sources)>,
     view_depth: usize,
     queries_left: usize,
 }
@@ -81,8 +91,23 @@ impl<'a> FlowTracer<'a> {
             ctes: Vec::new(),
             views: BTreeMap::new(),
             function_reads: BTreeMap::new(),
+            calls: Vec::new(),
+            traced_calls: Vec::new(),
             view_depth: 0,
             queries_left: QUERIES_MAX,
+        }
+    }
+
+    /// Records what a statement of the query string itself stores, and what it returns to the client.
+    fn trace_clients_statement(&mut self, statement: &mut NodeEnum) {
+        let result = self.trace_statement(statement);
+        match statement {
+            NodeEnum::SelectStmt(select) if select.into_clause.is_some() => {}
+            // Tools learn the columns of a query this way.
+            NodeEnum::SelectStmt(select) if is_zero(select.limit_count.as_deref()) => {
+                self.trace.return_no_rows()
+            }
+            _ => self.trace.return_rows(&result),
         }
     }
 
@@ -103,7 +128,17 @@ impl<'a> FlowTracer<'a> {
             NodeEnum::MergeStmt(merge) => self.trace_merge(merge),
 
             NodeEnum::PrepareStmt(it) => self.trace_optional_statement(it.query.as_deref_mut()),
+            NodeEnum::CopyStmt(it) if it.is_from => Row::default(),
+            NodeEnum::CopyStmt(it) if it.query.is_none() => {
+                Row::unknown(self.trace.unknown_sources())
+            }
             NodeEnum::CopyStmt(it) => self.trace_optional_statement(it.query.as_deref_mut()),
+            NodeEnum::DeclareCursorStmt(it) => {
+                self.trace_optional_statement(it.query.as_deref_mut())
+            }
+            NodeEnum::CallStmt(it) => Row::unknown(
+                it.funccall.as_mut().map(|call| self.trace_call(call)).unwrap_or_default(),
+            ),
             NodeEnum::ExplainStmt(it) if runs_its_statement(it) => {
                 self.trace_optional_statement(it.query.as_deref_mut())
             }
@@ -152,6 +187,14 @@ impl<'a> FlowTracer<'a> {
             return in_schema(schema);
         }
 
+        // A function can have a search path of its own.
+        let own_path = self.calls.iter().rev().find_map(|call| call.search_path.as_ref());
+        if let Some(table) =
+            own_path.into_iter().flatten().map(|it| in_schema(it)).find(|table| self.exists(table))
+        {
+            return table;
+        }
+
         let missing_schemas = self.names.missing.iter().map(String::as_str);
         let mut candidates = self.names.effective_path().chain(missing_schemas).map(in_schema);
         let found = candidates.find(|table| self.exists(table));
@@ -168,4 +211,11 @@ fn runs_its_statement(explain: &pb::ExplainStmt) -> bool {
     explain.options.iter().any(
         |option| matches!(&option.node, Some(NodeEnum::DefElem(it)) if it.defname == "analyze"),
     )
+}
+
+fn is_zero(value: Option<&Node>) -> bool {
+    let Some(NodeEnum::AConst(constant)) = value.and_then(|it| it.node.as_ref()) else {
+        return false;
+    };
+    matches!(&constant.val, Some(pb::a_const::Val::Ival(number)) if number.ival == 0)
 }

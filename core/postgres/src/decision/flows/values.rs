@@ -54,14 +54,16 @@ impl FlowTracer<'_> {
         row.is_some_and(|row| row.sources_named(name).is_none()) && !SYSTEM_COLUMNS.contains(&name)
     }
 
-    fn trace_call(&mut self, call: &mut pb::FuncCall) -> Sources {
+    pub(super) fn trace_call(&mut self, call: &mut pb::FuncCall) -> Sources {
         let name = parse::strings(&call.funcname).pop().unwrap_or_default();
+
+        // Even the argument of a count can call a function that stores data.
+        let mut sources = self.trace_value(&mut call.args);
         if name == "count" {
             return Sources::default();
         }
 
         // An ordered-set aggregate, such as a median, returns the values that it orders.
-        let mut sources = self.trace_value(&mut call.args);
         if call.agg_within_group {
             sources.add(&self.trace_value(&mut call.agg_order));
         }
@@ -72,7 +74,10 @@ impl FlowTracer<'_> {
             "current_setting" => {
                 sources.add(&self.trace.table_row(&settings, self.form).all_sources())
             }
-            _ => sources.add(&self.sources_read_by_function(name, call.args.len())),
+            _ => {
+                self.trace_bodies(&name, &sources);
+                sources.add(&self.sources_read_by_function(name, call.args.len()));
+            }
         }
         sources
     }
@@ -115,6 +120,11 @@ impl Visitor for ValueVisitor<'_, '_> {
                 self.sources.add(&self.tracer.resolve_column(reference))
             }
             NodeEnum::FuncCall(call) => self.sources.add(&self.tracer.trace_call(call)),
+            NodeEnum::ParamRef(_) => {
+                if let Some(call) = self.tracer.calls.last() {
+                    self.sources.add(&call.arguments);
+                }
+            }
             NodeEnum::SelectStmt(select) => self.select(select),
             NodeEnum::SubLink(link) if link.sub_link_type() == pb::SubLinkType::ExistsSublink => {}
             NodeEnum::JsonObjectAgg(aggregate) => aggregate.arg.children(self),

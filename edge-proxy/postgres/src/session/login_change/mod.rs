@@ -97,7 +97,9 @@ pub fn set_initial_login<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
     // A limited login gets a hint that is added to the server's "permission denied" errors.
     let restrictions = match kind {
         LoginKind::Main => return,
-        LoginKind::Writer => "cannot read redacted columns and owns no table",
+        LoginKind::Writer => {
+            "cannot read redacted columns and owns no table outside its own schemas"
+        }
         LoginKind::Restricted => "cannot write or read redacted columns",
     };
     let hint = format!(

@@ -323,7 +323,7 @@ async fn check_account_privileges(
     }
 
     // This connection keeps its privileges on the default database, even if they have just been revoked.
-    let mut problems = AccountGrants::new(&role.name, &rows).excess_privileges(role.kind);
+    let mut problems = AccountGrants::new(&role.name, &rows).excess_privileges(role);
     let Some(problem) = problems.pop() else { return Ok(()) };
 
     let reason = format!(

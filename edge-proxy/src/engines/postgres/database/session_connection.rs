@@ -103,7 +103,7 @@ async fn query_first_role_fault(
     upstream: &mut UpstreamConnection,
 ) -> Result<Option<RoleFault>, ClientRefusal> {
     let faults = upstream
-        .query(&role_faults_query(served.database(), &role.name, &role.base_name))
+        .query(&role_faults_query(served.database(), role))
         .await
         .map_err(|error| log_and_refuse(served, &error))?;
     let Some([Some(kind), Some(object)]) = faults.first().map(Vec::as_slice) else {

@@ -269,7 +269,7 @@ impl MysqlDatabase {
 }
 
 fn has_excess_privileges(role: &LimitedRole, grants: &[Vec<String>]) -> bool {
-    !AccountGrants::new(&role.name, grants).excess_privileges(role.kind).is_empty()
+    !AccountGrants::new(&role.name, grants).excess_privileges(role).is_empty()
 }
 
 fn login_problem(role: &LimitedRole, reason: &str) -> RoleProblem {

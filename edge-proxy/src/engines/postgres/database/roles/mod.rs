@@ -133,7 +133,7 @@ impl PostgresDatabase {
             .roles
             .by_name
             .get(&role.name)
-            .is_some_and(|known| known.privileges.exists() && known.role.access == role.access);
+            .is_some_and(|known| known.privileges.exists() && *known.role == *role);
         is_known && (role.is_base() || self.roles.prepared.lock().contains(&role.name))
     }
 
@@ -154,7 +154,7 @@ impl PostgresDatabase {
         if self.is_role_ready(role) {
             return Ok(());
         }
-        if self.roles.followed.get(&role.name).is_some_and(|other| other.access != role.access) {
+        if self.roles.followed.get(&role.name).is_some_and(|other| *other != *role) {
             return Err(RoleSetupError::failed(
                 "another set of readable columns has the same name",
             ));

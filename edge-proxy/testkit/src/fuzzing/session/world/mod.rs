@@ -66,6 +66,8 @@ impl Journal for Log {
         *self.outcomes.entry(id.to_owned()).or_default() += 1;
     }
 
+    fn write_flow(&mut self, _: Timestamp, _: &writ_audit::lineage::FlowRef<'_>) {}
+
     fn write_disclosure(&mut self, _at: Timestamp, it: &writ_audit::disclosure::DisclosureRef<'_>) {
         self.seq += 1;
         self.lines.push(format!(
