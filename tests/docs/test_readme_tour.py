@@ -41,7 +41,7 @@ VARIABLE = [
     r"\d+ (?:records?|files?|checkpoints?)\b",
 ]
 # Records reach the lake asynchronously, so these read-only commands are repeated until they show the expected output.
-READS_THE_LAKE = re.compile(r"service=lake|writ audit ")
+READS_THE_LAKE = re.compile(r"service=lake|writ (audit|lineage) ")
 COMMAND_SECONDS_MAX = 240
 
 
