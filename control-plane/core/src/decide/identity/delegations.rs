@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use writ_model::delegation::{LIFETIME_MAX, PURPOSE_BYTES_MAX};
-use writ_model::{Delegation, DelegationId, PrincipalId, PrincipalKind, Timestamp};
+use writ_model::{Delegation, DelegationId, PrincipalId, PrincipalKind};
 
 use super::tokens;
 use crate::command::CommandContext;
@@ -128,18 +128,4 @@ pub(super) fn end_run(
     let mut events = vec![Event::RunEnded { id: id.clone(), exit_status }];
     events.extend(tokens::revoke(state, actor, at, id.as_str())?);
     Ok(events)
-}
-
-/// Returns the events that end the delegations which were started with a single sign-on login, or the runs of a token.
-pub(crate) fn end_delegations_of_login(
-    state: &ControlState,
-    at: Timestamp,
-    login: &str,
-) -> Vec<Event> {
-    let started = state.active_delegations(at).filter(|(_, it)| it.login.as_deref() == Some(login));
-    let revoked = |IssuedToken { id, expires_at, .. }: &IssuedToken| Event::TokenRevoked {
-        id: id.clone(),
-        expires_at: *expires_at,
-    };
-    started.map(|(given, _)| revoked(&given.token)).collect()
 }

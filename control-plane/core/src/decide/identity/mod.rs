@@ -7,7 +7,7 @@ mod password;
 pub(super) mod principals;
 mod provisioning;
 mod review;
-mod tokens;
+pub(super) mod tokens;
 
 use std::collections::BTreeSet;
 

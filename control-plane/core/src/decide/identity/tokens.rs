@@ -6,7 +6,7 @@
 use writ_model::ids::PrincipalKind;
 use writ_model::{PrincipalId, Timestamp};
 
-use super::{delegations, principals};
+use super::principals;
 use crate::GROUP_ADMINS;
 use crate::command::CommandContext;
 use crate::event::Event;
@@ -14,7 +14,7 @@ use crate::state::ControlState;
 use crate::state::callers::require_group_member;
 use crate::types::actor::ActorName;
 use crate::types::identity::tokens::{
-    OUTSTANDING_TOKENS_MAX, TOKENS_PER_ISSUER_MAX, TokenRegistry,
+    IssuedToken, OUTSTANDING_TOKENS_MAX, TOKENS_PER_ISSUER_MAX, TokenRegistry,
 };
 use crate::types::refusal::Refusal;
 
@@ -60,8 +60,22 @@ pub(super) fn revoke(
     }
     let expires_at = known.ok_or_else(unknown)?.token.expires_at;
 
-    let runs = delegations::end_delegations_of_login(state, at, &id);
+    let runs = end_delegations_of_login(state, at, &id);
     Ok([Event::TokenRevoked { id, expires_at }].into_iter().chain(runs).collect())
+}
+
+/// Returns the events that end the delegations which were started with a single sign-on login, or the runs of a token.
+pub(crate) fn end_delegations_of_login(
+    state: &ControlState,
+    at: Timestamp,
+    login: &str,
+) -> Vec<Event> {
+    let started = state.active_delegations(at).filter(|(_, it)| it.login.as_deref() == Some(login));
+    let revoked = |IssuedToken { id, expires_at, .. }: &IssuedToken| Event::TokenRevoked {
+        id: id.clone(),
+        expires_at: *expires_at,
+    };
+    started.map(|(given, _)| revoked(&given.token)).collect()
 }
 
 /// Checks that the issuer `by` may issue another token. One limit applies to each issuer, and one
