@@ -15,7 +15,7 @@ use crate::pages::audit::{
     decision_cell, load_statements_page, render_voters, rows_cell, sql_excerpt, time_input,
     with_default_period,
 };
-use crate::user::{ADMINS, CurrentUser, SignedInUser};
+use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Untrusted};
 use crate::view::{
     self, DECISIONS, PAGE_ROWS, Page, Tone, badge, input, pluralize, query_url, select, time,
@@ -81,7 +81,9 @@ fn render_delegations(user: &SignedInUser, delegations: &[v1::Delegation]) -> Ma
     let headings = ["Who", "Purpose", "Environment", "Budget used", "Ends", "Action"];
     let newest_delegations = delegations.iter().rev().take(PAGE_ROWS);
     let rows = html! {
-        @for delegation in newest_delegations { (render_delegation_row(user, delegation)) }
+        @for delegation in newest_delegations {
+            (render_delegation_row(delegation, &super::runs::render_stop_button(user, delegation)))
+        }
     };
 
     html! {
@@ -104,7 +106,7 @@ fn render_delegations(user: &SignedInUser, delegations: &[v1::Delegation]) -> Ma
     }
 }
 
-fn render_delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Markup {
+fn render_delegation_row(delegation: &v1::Delegation, action: &Markup) -> Markup {
     html! {
         tr {
             td.name { (text::render_actor(&delegation.agent, &delegation.person)) }
@@ -115,14 +117,7 @@ fn render_delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Ma
             td { (Untrusted(&delegation.environment)) }
             td { (delegation.most_used()) }
             td { (time::render_time(delegation.expires_at_micros)) }
-            td {
-                @if delegation.person == user.principal.id || user.is_in_any_group(ADMINS) {
-                    form method="post" action="/agents/stop" {
-                        (user.csrf_field())
-                        button.small.danger name="id" value=(delegation.id) { "Stop" }
-                    }
-                }
-            }
+            td { (action) }
         }
     }
 }

@@ -85,8 +85,8 @@ fn heading() -> Markup {
 }
 
 /// Returns the page for a user to whom the control plane lists no database.
-fn no_databases_page(user: &SignedInUser) -> PageResult {
-    if !user.is_in_any_group(OPERATORS) {
+fn no_databases_page(is_operator: bool) -> PageResult {
+    if !is_operator {
         return Err(PageError::forbidden(
             "Members of `admins`, `auditors` and `dba` can open this page.",
         ));
@@ -120,7 +120,9 @@ pub(crate) async fn show_columns(
         database_names
             .push(database_reference::qualified_name(&database.environment, &database.name));
     }
-    let Some(default_database) = database_names.first() else { return no_databases_page(&user) };
+    let Some(default_database) = database_names.first() else {
+        return no_databases_page(user.is_in_any_group(OPERATORS));
+    };
     if query.database.is_empty() {
         query.database = default_database.clone();
     }

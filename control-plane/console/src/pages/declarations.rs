@@ -19,6 +19,10 @@ use crate::view::{self, Page, chips, input, query_url};
 
 const PATH: &str = "/rules/access";
 
+/// The text that a second administrator gets in place of a replay, which only the command line can make.
+const PLAN_FOR_APPROVER: &str = "Recent statements were not replayed, because this change comes from the console. \
+    To see its effect, run `writ policy plan --request` with this request's ID.";
+
 /// One declaration. Each list is separated by commas.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -162,7 +166,7 @@ pub(crate) async fn change_declaration(
     let apply = v1::ApplyPolicies {
         policies: Some(policies),
         replaces: policy_digest(&in_force),
-        plan: String::new(),
+        plan: PLAN_FOR_APPROVER.to_owned(),
     };
     let result = user.submit_command(v1::command::Command::ApplyPolicies(apply)).await;
     redirect_after_change(&user.console, result, PATH)

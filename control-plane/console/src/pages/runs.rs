@@ -36,7 +36,8 @@ fn render_status(run: &LakeRow, active: &[v1::Delegation]) -> Markup {
     }
 }
 
-fn render_stop_button(user: &SignedInUser, run: &v1::Delegation) -> Markup {
+/// Renders the button that stops a run or an agent's delegation, if `user` may do that.
+pub(super) fn render_stop_button(user: &SignedInUser, run: &v1::Delegation) -> Markup {
     html! {
         @if run.person == user.principal.id || user.is_in_any_group(ADMINS) {
             form method="post" action="/agents/stop" {
