@@ -81,7 +81,7 @@ fn find_column<'a>(arrows: &'a [Arrow<Value>], args: &LineageArgs) -> Result<&'a
     match Vec::from_iter(found).as_slice() {
         [only] => Ok(only),
         [] => Err(Failure::other(format!(
-            "no flow of sensitive data into or out of {} is recorded",
+            "no flow of sensitive data into or out of {} is recorded; check the name, and write TABLE.COLUMN or SCHEMA.TABLE.COLUMN",
             args.column
         ))),
         several => {

@@ -221,6 +221,7 @@ fn arb_body() -> impl Strategy<Value = RecordBody> {
         arb_server_roles(),
         arb_outcome().prop_map(RecordBody::Outcome),
         arb_disclosure().prop_map(RecordBody::Disclosure),
+        arb_flow(),
         arb_source_started(),
         arb_gap(),
         arb_session_opened(),
@@ -242,6 +243,17 @@ fn arb_intent_with_inputs() -> impl Strategy<Value = RecordBody> {
         let inputs = given.map(|(facts, expected)| inputs(FactsDigest(facts), expected));
         let redacted = intent(TextValue::Redacted, BindValues::None);
         RecordBody::Intent(Intent { inputs, session, ..redacted })
+    })
+}
+
+fn arb_flow() -> impl Strategy<Value = RecordBody> {
+    use writ_model::flow::FlowKind as K;
+
+    let kinds = proptest::sample::select(vec![K::Copy, K::Read, K::Derived, K::Possible]);
+    (kinds, ".*", ".*", ".*", arb_session()).prop_map(|(kind, source, target, tags, session)| {
+        let statement = intent(TextValue::Redacted, BindValues::None).statement;
+        let flow = crate::lineage::FlowEnds { kind, source, target, tags };
+        RecordBody::Flow(crate::lineage::FlowRecord { statement, session, flow })
     })
 }
 

@@ -9,8 +9,8 @@ from common import JUDGED, Check, Failed
 # Debian's `psql` is a script that takes longer to find the program than the program takes.
 PSQL = max(glob.glob("/usr/lib/postgresql/*/bin/psql"), default="psql")
 ECHOED = re.compile(r"^/?\*+ QUERY \*+\n(.*?)\n\*{20,}/?\n\n", re.M | re.S)
-TABLES = """access approvals checkpoints connections_refused control_events decisions detection_runs disclosures erasures facts gaps
-ocsf_datastore_activity questions records retirement server_sessions sessions statements witnessed_checkpoints witnesses""".split()
+TABLES = """access approvals checkpoints connections_refused control_events decisions detection_runs disclosures erasures facts flows gaps
+ocsf_datastore_activity questions records retirement runs server_sessions sessions statements witnessed_checkpoints witnesses""".split()
 ROWS = "SELECT statement_id, time, statement_text, rows, rewritten, sqlstate FROM statements ORDER BY lake_index"
 IDS = "SELECT statement_id FROM statements ORDER BY lake_index"
 ALL_TABLES = "".join(rf"(?=[\s\S]*^public\|{table}\|)" for table in TABLES)
