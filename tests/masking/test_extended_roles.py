@@ -86,7 +86,7 @@ def test_a_role_reads_only_what_its_sessions_see_match_or_compute_a_mask_from(de
     ssn, email = dev.direct("SELECT ssn, email FROM customers WHERE id = 7").split("|")
     row = dev.psql("ANALYST", f"SELECT id, ssn, card_number, birth_date, email FROM customers WHERE ssn = '{ssn}'").split("|")
     assert row[:3] == ["7", "***-**-****", "****-****-****-****"] and row[3].endswith("-01-01") and row[3] != "1900-01-01"
-    assert len(row[4]) == 32 and row[4] != email
+    assert len(row[4]) == 30 and row[4] != email
 
     barrier = json.loads(dev.writ("whoami", "--database", "shop", "--json", token="ANALYST").stdout)["barrier"]
     assert "pii.email for a hash" in barrier and "payment" not in barrier

@@ -97,7 +97,7 @@ def test_a_selected_hash_finds_its_row_or_is_an_error(dev, member):
     dev.writ("databases", "classify", "shop", "public.invitations.email", "--set", "pii.email", "--ahead", token="ADMIN")
     dev.apply_policy(mask_rule("hash", "pii.email", '== User::"dana"'))
     try:
-        until("the hashes", lambda: len(outcome(dev, "SELECT email FROM invitations WHERE id = 7")) == 32)
+        until("the hashes", lambda: len(outcome(dev, "SELECT email FROM invitations WHERE id = 7")) == 30)
         hashed = outcome(dev, "SELECT email FROM invitations WHERE id = 7")
         real = dev.direct("SELECT email FROM invitations WHERE id = 7")
         find = "SELECT id FROM invitations WHERE "

@@ -92,7 +92,7 @@ def dev(new_dev):
     for table in ("signups", "short_signups", "shouted_signups"):
         dev.writ("databases", "classify", "shop", f"public.{table}.email", "--set", "pii.email", "--ahead", token="ADMIN")
     use_policy(dev, HASHED_EMAILS)
-    until("the new tables to be hashed", lambda: len(outcome(dev, "SELECT email FROM shouted_signups WHERE id = 1")) == 32)
+    until("the new tables to be hashed", lambda: len(outcome(dev, "SELECT email FROM shouted_signups WHERE id = 1")) == 30)
     return dev
 
 

@@ -61,7 +61,7 @@ def test_stored_code_and_effects_outside_the_schema_are_held(dev):
     shop = PipelineShop(dev, "postgresql")
     scorer = service_session(shop, "scorer")
     run_all(scorer, "CREATE SCHEMA IF NOT EXISTS ml", *(f"CREATE TABLE ml.{name} (id int PRIMARY KEY)" for name in ("shown", "parent", "free")),
-            "INSERT INTO ml.parent VALUES (1)", "CREATE VIEW ml.inner_view AS SELECT * FROM ml.shown", "CREATE VIEW ml.free_view AS SELECT * FROM ml.free")
+            "INSERT INTO ml.parent VALUES (1), (2)", "CREATE VIEW ml.inner_view AS SELECT * FROM ml.shown", "CREATE VIEW ml.free_view AS SELECT * FROM ml.free")
     shop.direct("CREATE VIEW report AS SELECT * FROM ml.inner_view", "CREATE TABLE child (id int, n int REFERENCES ml.parent ON DELETE CASCADE)")
     shop.wait_for_table("child")
 
@@ -84,6 +84,23 @@ def test_a_view_that_filters_on_a_masked_column_is_held(dev):
     for query in ("SELECT g FROM staff, generate_series(1, 9) g WHERE g = salary", "SELECT g FROM marts.shown JOIN generate_series(1, 9) g ON g = a",
                   "SELECT id, rank() OVER (ORDER BY salary) FROM staff", "SELECT id FROM customers WHERE email > chr(109)"):
         assert "pack.hold-definitions-over-masks" in shop.held(marts, f"CREATE VIEW marts.guess AS {query}")["rules"]
+
+
+def test_stored_pseudonyms_join_their_source_and_are_not_tagged_again(dev):
+    shop = PipelineShop(dev, "postgresql")
+    marts = service_session(shop, "marts")
+    shop.direct("CREATE TABLE members AS SELECT id, email, loyalty_tier FROM customers", "CREATE TABLE digests AS SELECT md5(email) AS k FROM customers")
+    until("the addresses' tag", lambda: shop.tag_of("members.email") == "pii.email", interval=0.2)
+
+    run_all(marts, "CREATE SCHEMA IF NOT EXISTS marts", "CREATE TABLE marts.members_anon AS SELECT * FROM members")
+    shop.direct("CREATE TABLE marts.members_direct AS SELECT * FROM members")
+    join = "SELECT count(*) FROM marts.members_anon JOIN members USING (email)"
+    until("the join", lambda: marts.run(join).rows == [("500",)], interval=0.2)
+
+    emails = "SELECT email FROM marts.%s WHERE id = 1"
+    until("the pseudonym", lambda: shop.analyst_reads(emails % "members_anon") == shop.direct(emails % "members_anon"), interval=0.2)
+    assert shop.analyst_reads(emails % "members_direct") != shop.direct(emails % "members_direct"), "control"
+    assert "hash" in marts.run("SELECT count(*) FROM digests JOIN members ON k = email").error, "control"
 
 
 def test_an_analyst_writes_only_in_the_schema_of_the_group(shop):

@@ -26,6 +26,15 @@ DBT_PROJECT = {
     "snapshots/history.sql": """{% snapshot history %}{{ config(unique_key='id', strategy='check', check_cols=['floor']) }}
         select id, floor, salary as f3 from public.staff {% endsnapshot %}""",
 }
+PSEUDONYM_PROJECT = {
+    **{name: DBT_PROJECT[name] for name in ("profiles.yml", "dbt_project.yml")},
+    "models/customers.sql": "{{ config(materialized='table') }} select id, email, loyalty_tier from public.customers",
+    "models/joined.sql": "{{ config(materialized='table') }} select c.id from {{ ref('customers') }} m join public.customers c using (email)",
+    "models/tiers.sql": """{{ config(materialized='incremental', unique_key='email', incremental_strategy='merge') }}
+        select email, loyalty_tier, phone from public.customers""",
+    "snapshots/addresses.sql": """{% snapshot addresses %}{{ config(unique_key='id', strategy='check', check_cols=['email']) }}
+        select id, email, full_name, birth_date from public.customers {% endsnapshot %}""",
+}
 DLT_SCRIPT = """
 import os, dlt
 login = "postgresql://{PGUSER}:{PGPASSWORD}@{PGHOST}:{PGPORT}/shop".format(**os.environ)
@@ -77,6 +86,14 @@ def test_dbt_builds_every_kind_of_model_each_night(shop, tmp_path, service):
             assert not has_secret(row[:3] for row in rows) and rows[-1][:2] == ("40", "1"), (night, model)
     assert events[1] == events[2]
     assert has_secret(shop.direct(f"SELECT f2 FROM {SCHEMAS[service]}.latest")) == (service == "scorer"), "control"
+
+
+def test_dbt_compares_stored_pseudonyms_with_their_source(shop, tmp_path):
+    write_files(tmp_path, PSEUDONYM_PROJECT)
+    for night in range(2):
+        run_job(shop.dev, tmp_path, "marts", "dbt", "build")
+        assert [shop.count(f"marts.{model}") for model in ("joined", "tiers", "addresses")] == [500, 500 + night, 500 + night]
+        shop.direct("UPDATE customers SET email = 'moved@example.com' WHERE id = 1")
 
 
 def test_dlt_replaces_and_merges(shop, tmp_path):

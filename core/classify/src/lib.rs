@@ -19,6 +19,7 @@ mod health;
 mod name_hints;
 mod numbers;
 mod organizations;
+mod pseudonyms;
 mod scan;
 mod search_vectors;
 mod subjects;

@@ -12,8 +12,8 @@ use crate::detectors::{dates, person_names};
 use crate::table_context::TableContext;
 use crate::tags::DataCategory;
 use crate::{
-    ColumnFinding, ColumnSample, document_keys, health, name_hints, organizations, search_vectors,
-    subjects, table_context,
+    ColumnFinding, ColumnSample, document_keys, health, name_hints, organizations, pseudonyms,
+    search_vectors, subjects, table_context,
 };
 
 /// The minimum number of values for a sample to be representative.
@@ -52,10 +52,7 @@ fn classify_columns(
     is_personal: bool,
 ) -> (Vec<ColumnFinding>, TableContext) {
     // Assess each column on its own. Together, the assessments show what the table is about.
-    let assessments: Vec<ColumnAssessment> = samples
-        .iter()
-        .map(|sample| organizations::reassess_organization_names(sample, assess_column(sample)))
-        .collect();
+    let assessments: Vec<ColumnAssessment> = samples.iter().map(assess_alone).collect();
     let mut table = summarize_table(samples, &assessments);
     table.is_personal |= is_personal;
 
@@ -69,6 +66,7 @@ fn classify_columns(
         };
         if is_undecided
             && let Some((kind, reason)) = table_context::category_from_context(sample, &table)
+            && !pseudonyms::rule_out(sample, kind)
         {
             let confidence_percent = 70;
             finding =
@@ -78,6 +76,15 @@ fn classify_columns(
     }
     search_vectors::untag_harmless_tsvectors(samples, &mut findings);
     (findings, table)
+}
+
+fn assess_alone(sample: &ColumnSample) -> ColumnAssessment {
+    match organizations::reassess_organization_names(sample, assess_column(sample)) {
+        ColumnAssessment::Is(kind, ..) if pseudonyms::rule_out(sample, kind) => {
+            ColumnAssessment::Harmless(80, pseudonyms::HARMLESS_REASON)
+        }
+        other => other,
+    }
 }
 
 /// Summarizes the kinds of data in a table, given the assessment of each of its columns.
@@ -136,6 +143,9 @@ fn is_small_sample(sample: &ColumnSample) -> bool {
 
 /// Returns a finding if the names of a column and its table suggest a person's name or national ID.
 fn finding_from_names(sample: &ColumnSample) -> Option<ColumnFinding> {
+    if pseudonyms::rule_out(sample, DataCategory::Name) {
+        return None;
+    }
     if is_person_name_column(sample) {
         let reason = "a name in a table of people".to_owned();
         return Some(build_finding(&sample.column, Some(DataCategory::Name), 75, reason));

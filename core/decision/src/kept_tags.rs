@@ -45,6 +45,8 @@ enum TagDoubt {
     WeakFinding,
     /// The column takes over a weak tag, which may be only a guess from a name.
     WeakOrigin,
+    /// The column is in a copy of a table, and may hold the pseudonyms of its origin.
+    Copy,
 }
 
 /// What a sample of a table, in its current form, has shown of one column.
@@ -56,6 +58,8 @@ pub struct ColumnEvidence {
     pub is_table_empty: bool,
     /// True if all rows had the same value, as they do in a column that was just added.
     pub is_uniform: bool,
+    /// True if all values had the form of a `hash` mask.
+    pub has_pseudonyms: bool,
     /// The numbers of the other columns that had its values in the previous sample.
     pub moved_from: Vec<i16>,
 }
@@ -108,17 +112,22 @@ impl KeptTags {
 
             // The finding's keys and confidence apply only if no override or trigger has added a tag.
             let finding = findings.get(&old_name);
+            let is_like_hash = finding.is_some_and(|it| it.pseudonym_length.is_some());
             let finding = finding.filter(|it| BTreeSet::from_iter(tags_of(it).cloned()) == tags);
             let is_weak = finding.is_some_and(|it| it.confidence_percent < CONCLUSIVE_PERCENT_MIN);
             let doubt = match succession {
                 Succession::PerhapsRenamed => Some(TagDoubt::NewColumn),
                 Succession::PerhapsOverwritten => None,
-                Succession::Same | Succession::Renamed => is_weak.then_some(TagDoubt::WeakOrigin),
+                Succession::Copied if !is_weak && !is_like_hash => Some(TagDoubt::Copy),
+                Succession::Same | Succession::Renamed | Succession::Copied => {
+                    is_weak.then_some(TagDoubt::WeakOrigin)
+                }
             };
 
             let reason = match succession {
                 Succession::Same => "it was filled from a sensitive column".to_owned(),
                 Succession::Renamed
+                | Succession::Copied
                 | Succession::PerhapsRenamed
                 | Succession::PerhapsOverwritten => {
                     format!("it may have the data of {}.{}", old_name.relation, old_name.column)
@@ -129,6 +138,7 @@ impl KeptTags {
                 other_tags: tags,
                 filled_from: [].into(),
                 definition: None,
+                pseudonym_length: None,
                 keys: finding.map(|it| it.keys.clone()).unwrap_or_default(),
                 confidence_percent: CONCLUSIVE_PERCENT_MIN,
                 reason,
@@ -204,7 +214,11 @@ impl KeptTags {
             kept.entry.column = name;
 
             let Some(found) = evidence(*column) else { return true };
+            if kept.doubt == Some(TagDoubt::Copy) && found.is_table_empty {
+                return true;
+            }
             match kept.doubt.take() {
+                Some(TagDoubt::Copy) => !found.has_pseudonyms,
                 Some(TagDoubt::NewColumn) => !found.is_table_empty && !found.is_uniform,
                 Some(TagDoubt::WeakOrigin) => !found.is_table_empty,
                 Some(TagDoubt::WeakFinding) => !found.has_few_rows,
@@ -224,7 +238,8 @@ impl KeptTags {
         for finding in findings {
             for &kept in by_name.get(&finding.column).into_iter().flatten() {
                 if !finding.tag.as_ref().is_some_and(is_specific) {
-                    finding.clone_from(kept);
+                    let pseudonym_length = finding.pseudonym_length;
+                    *finding = ColumnClassification { pseudonym_length, ..kept.clone() };
                 }
                 add_tags(finding, kept);
                 finding.confidence_percent =

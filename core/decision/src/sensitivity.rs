@@ -2,6 +2,7 @@
 //! yet classified, their types.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
 
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text;
@@ -65,6 +66,8 @@ pub struct KnownColumns {
     safe_views: BTreeMap<ColumnRef, Tag>,
     /// The flows from which columns inherit further tags.
     pub(crate) flows: KnownFlows,
+    /// The columns whose sampled values are hashes, with their length in characters.
+    stored_pseudonyms: Arc<BTreeMap<ColumnRef, u8>>,
 }
 
 impl KnownColumns {
@@ -83,7 +86,18 @@ impl KnownColumns {
             merged.add_classification(entry);
         }
         merged.hide_keys_named_after_tagged_columns();
+
+        let hashed = findings
+            .iter()
+            .filter_map(|it| it.pseudonym_length.map(|length| (it.column.clone(), length)));
+        merged.stored_pseudonyms = Arc::new(hashed.collect());
         merged
+    }
+
+    /// Returns the columns whose sampled values are hashes, with their length in characters.
+    #[must_use]
+    pub fn stored_pseudonyms(&self) -> Arc<BTreeMap<ColumnRef, u8>> {
+        Arc::clone(&self.stored_pseudonyms)
     }
 
     /// Adds the recorded flows of sensitive data (E12).

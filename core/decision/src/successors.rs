@@ -31,6 +31,8 @@ pub enum Succession {
     Same,
     /// It has the ID, the name, or the place and the type of the other column.
     Renamed,
+    /// It has the name of the other column, in a new table that resembles the other's.
+    Copied,
     /// It appeared while the other column disappeared or moved.
     PerhapsRenamed,
     /// Its name is not new, but the other column disappeared or moved. Only their values can show a rename.
@@ -122,10 +124,10 @@ pub fn guess_successors(before: &Catalog, now: &Catalog, ids: ObjectIds) -> Vec<
             // Without stable IDs, `other` may have got any name, and a new table its old one.
             let may_be_renamed = ids == ObjectIds::ByName && unrelated_count < UNRELATED_TABLES_MAX;
             if has_related_name(other, table) && is_alike(other, table) {
-                add(other, copied_columns(other, table));
+                add(other, copied_columns(other, table, ids));
             } else if may_be_renamed && has_same_columns(other, table) {
                 unrelated_count += 1;
-                add(other, copied_columns(other, table));
+                add(other, copied_columns(other, table, ids));
             }
         }
     }
@@ -176,11 +178,20 @@ fn namesakes<'r>(before: &'r Relation, now: &'r Relation) -> Vec<ColumnPair<'r>>
     before.columns.iter().filter_map(pair).collect()
 }
 
-/// Returns the namesakes with the same kind of type.
-fn copied_columns<'r>(original: &'r Relation, copy: &'r Relation) -> Vec<ColumnPair<'r>> {
+/// Returns the namesakes with the same kind of type. Without stable IDs, `copy` may be the renamed original.
+fn copied_columns<'r>(
+    original: &'r Relation,
+    copy: &'r Relation,
+    ids: ObjectIds,
+) -> Vec<ColumnPair<'r>> {
+    let succession = match ids {
+        ObjectIds::Stable => Succession::Copied,
+        ObjectIds::ByName => Succession::Renamed,
+    };
+
     let mut pairs = namesakes(original, copy);
     pairs.retain(|(old, new, _)| old.type_category == new.type_category);
-    pairs
+    pairs.into_iter().map(|(old, new, _)| (old, new, succession)).collect()
 }
 
 /// Returns the columns of one table that have a new name or a new table name, and those that replace one of their name.

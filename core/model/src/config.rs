@@ -153,6 +153,9 @@ pub struct ColumnClassification {
     /// The column's place and type in the last report of an edge, or `None` if that report lacks the column.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<ColumnDefinition>,
+    /// The result of [`crate::mask::pseudonym_length`] for this edge's latest sample. Edges do not report it.
+    #[serde(skip)]
+    pub pseudonym_length: Option<u8>,
     /// The confidence, from 0 to 100.
     pub confidence_percent: u8,
     /// A human-readable explanation.

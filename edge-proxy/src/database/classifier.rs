@@ -7,6 +7,7 @@ use std::sync::Arc;
 use writ_classify::{ColumnSample, DataCategory, Scanner, classify_table};
 use writ_enforcement::screening::ValueDetector;
 use writ_model::config::{ClassificationSource, ColumnClassification};
+use writ_model::mask::pseudonym_length;
 use writ_model::{ColumnRef, Tag};
 
 use crate::database::{ColumnClassifierFn, SampledColumn, TableSample};
@@ -67,12 +68,16 @@ fn classify_columns(table: &TableSample) -> Vec<ColumnClassification> {
         table.columns.iter().map(|column| column_sample(table, column)).collect();
     classify_table(&samples)
         .into_iter()
-        .map(|finding| ColumnClassification {
+        .zip(&samples)
+        .map(|(finding, sample)| ColumnClassification {
             column: finding.column,
             tag: finding.tag,
             other_tags: finding.other_tags,
             filled_from: [].into(),
             definition: None,
+            pseudonym_length: pseudonym_length(&Vec::from_iter(
+                sample.values.iter().map(String::as_str),
+            )),
             keys: finding.keys,
             confidence_percent: finding.confidence_percent,
             reason: finding.reason,

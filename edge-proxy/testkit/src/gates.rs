@@ -93,6 +93,7 @@ pub fn classified(relation: &str, column: &str, tag: Option<&str>) -> ColumnClas
         other_tags: [].into(),
         filled_from: [].into(),
         definition: None,
+        pseudonym_length: None,
         keys: Default::default(),
         confidence_percent: 99,
         reason: String::new(),

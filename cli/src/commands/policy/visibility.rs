@@ -127,6 +127,7 @@ mod tests {
             other_tags: [].into(),
             filled_from: [].into(),
             definition: None,
+            pseudonym_length: None,
             keys: Default::default(),
             confidence_percent: 100,
             reason: String::new(),

@@ -22,6 +22,7 @@ fn detected(name: &str, tag: Option<&str>) -> ColumnClassification {
         other_tags: [].into(),
         filled_from: [].into(),
         definition: None,
+        pseudonym_length: None,
         keys: Default::default(),
         confidence_percent: 90,
         reason: "name".into(),

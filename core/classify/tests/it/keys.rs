@@ -72,6 +72,7 @@ fn propagated_tags_for(
                 other_tags: [].into(),
                 filled_from: [].into(),
                 definition: None,
+                pseudonym_length: None,
                 keys: Default::default(),
                 confidence_percent: 90,
                 reason: "found".into(),

@@ -174,3 +174,17 @@ fn the_state_of_a_data_loader_is_tagged_only_for_its_contents() {
     assert_eq!(tag("_dlt_version", definition), None);
     assert!(tag("_dlt_version", r#"{"last_value": "ann.lee@example.com"}"#).is_some());
 }
+
+#[test]
+fn a_pseudonym_does_not_get_the_tag_of_its_name() {
+    let is_tagged = |name: &str, length: usize| {
+        let values = rows(|n| n.token("0123456789abcdef", length));
+        writ_classify::classify_table(&[column("users", name, "text", values)])[0].tag.is_some()
+    };
+
+    for name in ["full_name", "name", "diagnosis", "ssn", "salary"] {
+        assert!(!is_tagged(name, 30) && !is_tagged(name, 11), "{name}");
+    }
+    assert!(is_tagged("diagnosis", 32), "MD5 has no key");
+    assert!(is_tagged("api_key", 30) && is_tagged("password", 30), "a secret can be hexadecimal");
+}

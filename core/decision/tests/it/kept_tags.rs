@@ -84,6 +84,7 @@ fn only_a_weak_tag_of_a_small_table_ends_at_a_restart() {
         other_tags: [].into(),
         filled_from: [].into(),
         definition: None,
+        pseudonym_length: None,
         keys: Default::default(),
         confidence_percent: 90,
         reason: String::new(),
@@ -97,6 +98,7 @@ fn only_a_weak_tag_of_a_small_table_ends_at_a_restart() {
         let reported = ColumnClassification { tag, confidence_percent, ..harmless.clone() };
         let mut kept = KeptTags::from_reports(&[reported], &catalog);
         let first = ColumnEvidence {
+            has_pseudonyms: false,
             has_few_rows,
             is_table_empty: false,
             is_uniform: false,

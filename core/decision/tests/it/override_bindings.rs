@@ -40,6 +40,7 @@ fn column_override(column: &str, tag: Option<&str>) -> ColumnClassification {
         other_tags: [].into(),
         filled_from: [].into(),
         definition: None,
+        pseudonym_length: None,
         keys: Default::default(),
         confidence_percent: 100,
         reason: String::new(),

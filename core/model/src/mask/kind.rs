@@ -13,8 +13,8 @@ const SHOWN_CHARACTERS_MAX: u8 = 32;
 pub const HASH_CHARACTERS_MIN: u8 = 8;
 /// The maximum length of a `hash`, in hexadecimal characters: a full HMAC-SHA-256.
 pub const HASH_CHARACTERS_MAX: u8 = 64;
-/// The default length of a `hash`, in hexadecimal characters.
-const HASH_CHARACTERS_DEFAULT: u8 = 32;
+/// The default length of a `hash`, in hexadecimal characters. No common digest has it, so a stored hash is recognized.
+const HASH_CHARACTERS_DEFAULT: u8 = 30;
 /// The maximum `noise`, in percent.
 const NOISE_PERCENT_MAX: u8 = 100;
 /// The maximum `shift`, in days.
@@ -412,7 +412,7 @@ mod tests {
             ("partial(0,4)", ends(0, 4)),
             ("partial( 2 , 0 )", ends(2, 0)),
             ("partial(domain)", MaskKind::Partial(VisiblePart::Domain)),
-            ("hash", MaskKind::Hash { characters: 32 }),
+            ("hash", MaskKind::Hash { characters: 30 }),
             ("hash(11)", MaskKind::Hash { characters: 11 }),
             ("token", MaskKind::Token),
             ("bucket(10)", MaskKind::Bucket(BucketSize::Multiple(10))),

@@ -1,6 +1,7 @@
 //! The column masks that apply to a principal.
 
 mod kind;
+mod pseudonyms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,6 +15,7 @@ pub use crate::mask::kind::{
     BucketSize, DocumentKeys, HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN, MaskKind, MaskKindError,
     VisiblePart,
 };
+pub use crate::mask::pseudonyms::pseudonym_length;
 
 /// The tag of a column that is not classified yet and may hold personal data.
 pub const UNCLASSIFIED: &str = "unclassified";
@@ -130,9 +132,14 @@ pub struct ColumnMasks {
     is_restricted: bool,
     /// True if a redacted number, date or Boolean is NULL.
     prefers_null: bool,
+    /// The schemas that the principal owns, and so may fill with masks.
+    owned_schemas: BTreeSet<String>,
     /// The declared views that use a masked column, by OID.
     #[serde(skip)]
     declared_views: BTreeMap<u32, Arc<DeclaredView>>,
+    /// The columns whose stored values are hashes, with their length in characters.
+    #[serde(skip)]
+    stored_pseudonyms: Arc<BTreeMap<ColumnRef, u8>>,
 }
 
 impl ColumnMasks {
@@ -191,6 +198,28 @@ impl ColumnMasks {
     #[must_use]
     pub fn may_compute_on_mask(&self, column: &ColumnRef) -> bool {
         self.computable.contains(column)
+    }
+
+    /// Sets the schemas that the principal owns.
+    pub fn set_owned_schemas(&mut self, schemas: &BTreeSet<String>) {
+        self.owned_schemas.clone_from(schemas);
+    }
+
+    /// Returns true if [`Self::set_owned_schemas`] has listed the schema.
+    #[must_use]
+    pub fn owns_schema(&self, schema: &str) -> bool {
+        self.owned_schemas.contains(schema)
+    }
+
+    /// Sets the columns whose stored values are hashes, with their length in characters.
+    pub fn set_stored_pseudonyms(&mut self, lengths: Arc<BTreeMap<ColumnRef, u8>>) {
+        self.stored_pseudonyms = lengths;
+    }
+
+    /// Returns the length that [`Self::set_stored_pseudonyms`] has set for a column.
+    #[must_use]
+    pub fn stored_pseudonym_length(&self, column: &ColumnRef) -> Option<u8> {
+        self.stored_pseudonyms.get(column).copied()
     }
 
     /// Adds those of `views` that use a masked column. The others need no declaration.

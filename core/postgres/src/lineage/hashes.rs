@@ -3,8 +3,9 @@
 //! Equal values have equal hashes, so equality, joins, grouping and counting are exact. In this pass, an exact test or
 //! count has no sources. Any other operation on a hash marks its result as computed, and only such results are reported.
 //!
-//! A hash may equal only a hash of the same form, NULL, or a constant or parameter that is checked. Every other value
-//! that does not come from a known column has the source [`OTHER_VALUE`], so only NULL has no source.
+//! A hash may equal only a hash of the same form, NULL, or a constant or parameter that is checked. The other hash may be
+//! stored in a column without a mask. Every other value that does not come from a known column has the source
+//! [`OTHER_VALUE`], so only NULL has no source.
 
 use std::collections::BTreeSet;
 
@@ -379,13 +380,18 @@ pub(super) fn mark_if_never_equal(
         return;
     }
 
+    let lookup = pass.mask_lookup();
+    if left.sources.iter().chain(&right.sources).all(|source| lookup.find(*source).is_none()) {
+        return;
+    }
+
     // Both sides may have other values beside the same hashes, as two whole rows do.
     let has_other_values = |value: &ValueLineage| {
         value.derivation == Derivation::Unknown
-            || value.sources.iter().any(|source| pass.mask_lookup().find(*source).is_none())
+            || value.sources.iter().any(|source| source_form(lookup, *source).is_none())
     };
-    let left_forms = hash_forms(pass.mask_lookup(), left);
-    let right_forms = hash_forms(pass.mask_lookup(), right);
+    let left_forms = hash_forms(lookup, left);
+    let right_forms = hash_forms(lookup, right);
     let misuse = match (left_forms.is_empty(), right_forms.is_empty()) {
         (true, true) => return,
         (false, false) if left_forms != right_forms => MaskMisuse::HashLengths,
@@ -423,11 +429,20 @@ fn is_equality(operator_name: &[Node]) -> bool {
 }
 
 fn hash_forms(lookup: MaskLookup<'_>, value: &ValueLineage) -> BTreeSet<HashForm> {
-    let form_of = |source: &SourceColumn| {
-        let (_, column, mask) = lookup.find(*source)?;
-        hash_form(column, &mask)
-    };
-    value.sources.iter().filter_map(form_of).collect()
+    value.sources.iter().filter_map(|source| source_form(lookup, *source)).collect()
+}
+
+/// Returns the form of the hashes that a statement gets from `source`, whether they are its mask or its values.
+fn source_form(lookup: MaskLookup<'_>, source: SourceColumn) -> Option<HashForm> {
+    if let Some((_, column, mask)) = lookup.find(source) {
+        return hash_form(column, &mask);
+    }
+
+    let has_other_mask = MaskLookup { finds_only_hashes: false, ..lookup }.find(source).is_some();
+    if has_other_mask {
+        return None;
+    }
+    lookup.stored_hash_length(source).map(HashForm::Text)
 }
 
 /// Marks `both` as computed if `value` is hashed and one of `literals` is a string that is no such hash. Parameters are

@@ -39,6 +39,19 @@ impl<'a> MaskLookup<'a> {
         Some((name, column, mask))
     }
 
+    /// Returns the length of the hashes that are stored in `source`, if that column holds hashes.
+    pub(super) fn stored_hash_length(self, source: SourceColumn) -> Option<usize> {
+        let relation = self.catalog.relation_by_oid(source.relation)?;
+        let column = relation.columns.iter().find(|it| it.number == source.column)?;
+
+        let name = ColumnRef {
+            schema: relation.schema.clone(),
+            relation: relation.name.clone(),
+            column: column.name.clone(),
+        };
+        self.masks?.stored_pseudonym_length(&name).map(usize::from)
+    }
+
     /// Returns true if `source` belongs to a known user relation and has no mask.
     pub(super) fn is_unmasked(self, source: SourceColumn) -> bool {
         let Some(relation) = self.catalog.relation_by_oid(source.relation) else { return false };

@@ -234,12 +234,15 @@ fn trace_uses<'a>(pass: &mut LineagePass<'a>, tree: &'a pb::ParseResult) -> Trac
 }
 
 /// Returns true if storing the mask of `source` in the column `target` would pass for moving or restoring real
-/// values. A pseudonym may go into another column.
+/// values. A pseudonym may go into another column, and so may any mask in the principal's own schemas.
 fn loses_data(lookup: MaskLookup<'_>, source: SourceColumn, target: SourceColumn) -> bool {
     let Some((_, _, mask)) = lookup.find(source) else { return false };
     let is_placeholder =
         mask_expressions::is_constant(&mask) || matches!(mask.kind, MaskKind::HarmlessKeys { .. });
-    is_placeholder || source == target
+
+    let table = lookup.catalog.relation_by_oid(target.relation);
+    let is_owned = table.zip(lookup.masks).is_some_and(|(it, masks)| masks.owns_schema(&it.schema));
+    (is_placeholder && !is_owned) || source == target
 }
 
 /// Adds `part` to `sum`, without the sources for which `is_exact` holds if `part` is a plain column.

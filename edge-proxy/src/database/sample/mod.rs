@@ -256,6 +256,7 @@ fn with_added_tags_of(
         found.filter(|tag| tag.as_str() != UNCLASSIFIED && Some(*tag) != known.tag.as_ref());
 
     merged.other_tags.extend(added.cloned());
+    merged.pseudonym_length = finding.pseudonym_length;
 
     // A column that was sensitive as a whole stays so.
     if finding.tag == known.tag || !known.keys.has_no_harmless_key() {
@@ -290,6 +291,7 @@ fn classify_unsampled_column(
         other_tags: [].into(),
         filled_from: [].into(),
         definition: None,
+        pseudonym_length: None,
         keys: Default::default(),
         confidence_percent: 0,
         reason: "not sampled yet".to_owned(),
@@ -423,7 +425,11 @@ impl DatabaseFindings {
         if !table.was_read || !table.matches_table_definition(relation) {
             return None;
         }
+
+        let sampled = relation.columns.iter().find(|it| it.number == column.column);
+        let finding = sampled.and_then(|it| table.finding_for(it));
         Some(ColumnEvidence {
+            has_pseudonyms: finding.is_some_and(|it| it.pseudonym_length.is_some()),
             has_few_rows: table.schedule.row_count_at_sample() < CONCLUSIVE_SAMPLE_ROWS_MIN,
             is_table_empty: table.outcome == SampleOutcome::Empty,
             is_uniform: table.uniform_columns.contains(&column.column),

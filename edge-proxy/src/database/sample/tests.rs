@@ -145,6 +145,7 @@ async fn columns_of_an_unreadable_table_are_tagged_unclassified() {
             other_tags: [].into(),
             filled_from: [].into(),
             definition: None,
+            pseudonym_length: None,
             keys: Default::default(),
             confidence_percent: 90,
             reason: String::new(),

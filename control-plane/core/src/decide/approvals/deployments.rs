@@ -360,6 +360,7 @@ fn tag_copies(
             other_tags: [].into(),
             filled_from: [].into(),
             definition: None,
+            pseudonym_length: None,
             keys: Default::default(),
             confidence_percent: 100,
             reason: format!("deployment {id} filled it with the values of a sensitive column"),

@@ -242,6 +242,7 @@ fn override_events(
         other_tags: [].into(),
         filled_from: [].into(),
         definition: None,
+        pseudonym_length: None,
         keys: Default::default(),
         confidence_percent: 100,
         reason: reason.to_owned(),

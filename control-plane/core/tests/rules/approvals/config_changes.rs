@@ -70,6 +70,7 @@ pub(super) fn populated_world() -> World {
         other_tags: [].into(),
         filled_from: [].into(),
         definition: None,
+        pseudonym_length: None,
         keys: Default::default(),
         confidence_percent: 90,
         reason: String::new(),

@@ -68,6 +68,7 @@ fn databases_with_one_name_have_their_own_owners_and_classifications() {
         other_tags: [].into(),
         filled_from: [].into(),
         definition: None,
+        pseudonym_length: None,
         keys: Default::default(),
         confidence_percent: 90,
         reason: String::new(),

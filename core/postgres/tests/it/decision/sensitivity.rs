@@ -50,6 +50,7 @@ fn classification(
         other_tags: [].into(),
         filled_from: [].into(),
         definition: None,
+        pseudonym_length: None,
         keys: Default::default(),
         confidence_percent: 90,
         reason: String::new(),

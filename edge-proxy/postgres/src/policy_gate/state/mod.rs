@@ -230,6 +230,8 @@ impl DatabaseState {
             writ_postgres::apply_declared_views(catalog, &views, &mut masks);
         }
 
+        masks.set_owned_schemas(authorization.owned_schemas());
+        masks.set_stored_pseudonyms(self.known_columns.stored_pseudonyms());
         if login != LoginKind::Main {
             masks.mark_for_limited_role();
         }

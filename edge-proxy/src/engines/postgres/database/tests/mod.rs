@@ -167,6 +167,7 @@ fn email_classifier(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
             other_tags: [].into(),
             filled_from: [].into(),
             definition: None,
+            pseudonym_length: None,
             keys: Default::default(),
             confidence_percent: 90,
             reason: "has an @".to_owned(),

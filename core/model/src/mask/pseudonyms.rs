@@ -1,0 +1,26 @@
+//! Recognizes the results of the `hash` mask in a table.
+
+use super::kind::{HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN};
+
+/// The lengths of MD5, SHA-1, SHA-224 and SHA-256 in hexadecimal. These digests have no key, so a guess reveals their input.
+const DIGEST_LENGTHS: [u8; 4] = [32, 40, 56, 64];
+
+/// Returns the length of a column's sampled `values` in characters, if they all have the form of one `hash` mask.
+#[must_use]
+pub fn pseudonym_length(values: &[&str]) -> Option<u8> {
+    let length = u8::try_from(values.first()?.len()).ok()?;
+    let is_hash_length = (HASH_CHARACTERS_MIN..=HASH_CHARACTERS_MAX).contains(&length);
+    if !is_hash_length || DIGEST_LENGTHS.contains(&length) {
+        return None;
+    }
+
+    let is_hash = |value: &&str| {
+        value.len() == usize::from(length)
+            && value.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    };
+
+    // Digits alone are more likely a phone number or an account number.
+    let with_letter = values.iter().filter(|it| it.bytes().any(|byte| byte.is_ascii_lowercase()));
+    let has_letters = with_letter.count() * 2 > values.len();
+    (has_letters && values.iter().all(is_hash)).then_some(length)
+}
