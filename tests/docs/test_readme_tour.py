@@ -153,6 +153,8 @@ def test_the_readme_tour_works_as_written(terminal):
             continue
         problem = terminal.finish(command, process, log)
         assert not problem, problem
+        if "writ approvals approve" in command.line:
+            held[-1][1].wait(COMMAND_SECONDS_MAX)
         if terminal.dev.two_administrators and command.line.startswith("deploy/regions --detach"):
             terminal.add_second_administrator_to_regions()
     assert held, "the tour has no statement that waits for approval"

@@ -31,6 +31,10 @@ BOTH = [
      "CREATE TABLE {t} AS SELECT i, b FROM {u}"),
 ]
 POSTGRESQL = [
+    ([1], "SELECT set_config('search_path', 'public, s' || max(salary), false) FROM staff",
+     "CREATE TABLE {t} AS SELECT 1 AS a, right(setting, 6)::int AS b FROM pg_settings WHERE name = 'search_path'"),
+    ([1], "BEGIN", "CREATE TABLE {u} (k int PRIMARY KEY)", "CREATE TABLE {t} (a int, b int REFERENCES {u} ON UPDATE CASCADE)",
+     "INSERT INTO {u} VALUES (1)", "INSERT INTO {t} VALUES (1, 1)", "UPDATE {u} SET k = (SELECT max(salary) FROM staff) WHERE k = 1", "COMMIT"),
     ([1], "CREATE TABLE {t} AS SELECT id, CASE WHEN id > 0 THEN salary END FROM staff"),
     ([1], "CREATE TABLE {t} AS SELECT id, (s.to_jsonb ->> 'salary')::int AS a FROM staff s"),
     ([1], "CREATE TABLE {u} AS SELECT id, salary AS a FROM staff", "ALTER TABLE {u} ADD b int GENERATED ALWAYS AS (a * 2) STORED",
@@ -59,6 +63,9 @@ POSTGRESQL = [
      "BEGIN", "DROP TABLE {t}", "ALTER TABLE {u} RENAME TO {t}", "COMMIT"),
 ]
 MYSQL = [
+    ([1], "SELECT last_insert_id(max(salary)) FROM staff", "CREATE TABLE {t} AS SELECT 1 AS a, @@identity AS b"),
+    ([1, 2], "CREATE TEMPORARY TABLE {u} (a int, b int, c int)", "INSERT INTO {u} VALUES (1, (SELECT max(salary) FROM staff), b)",
+     "CREATE TABLE {t} AS SELECT * FROM {u}"),
     ([1], "CREATE TABLE {t} AS SELECT id, salary + 0 AS ` b` FROM staff"),
     ([1], "SELECT last_insert_id(max(salary)) FROM staff", "CREATE TABLE {t} AS SELECT 1 AS a, last_insert_id() AS b"),
     ([1], "CREATE TABLE {u} AS SELECT id, salary AS a FROM staff", "ALTER TABLE {u} ADD b int AS (a * 2) STORED", "ALTER TABLE {u} MODIFY b int",

@@ -361,7 +361,12 @@ async fn node_started_from_a_cloned_disk_stops_itself() {
     double.start().await.expect("it finds out later");
     let stopped = double.running.as_ref().expect("started").wait();
     tokio::time::timeout(PATIENCE, stopped).await.expect("it stops");
-    submit(&mut clients.admin(&urls[1]), policies("// the node goes on")).await.expect("applied");
+
+    // The restart can have started an election.
+    eventually(|| async {
+        submit(&mut clients.admin(&urls[1]), policies("// the node goes on")).await.ok()
+    })
+    .await;
 }
 
 fn copy_dir(from: &Path, to: &Path) {

@@ -4,6 +4,7 @@
 //! the recorded flows. A flow into a new column is published to all edges before the statement runs. A flow into an
 //! existing column that lacks the tag is an *exposure*, and waits for a person's decision.
 
+mod cascades;
 mod known;
 mod programs;
 mod rows;

@@ -436,6 +436,9 @@ impl<'a> FlowTrace<'a> {
         for (name, is_new) in filled {
             let is_new = if name == ALL_COLUMNS { is_table_new } else { is_new };
             self.add_stored(table.column(name), sources, is_new);
+            if let Some(relation) = relation {
+                self.store_through_foreign_keys(relation, name, sources);
+            }
         }
     }
 

@@ -35,7 +35,8 @@ pub(crate) fn trace_flows(
     use StatementKind as K;
     let has_kind = |kinds: &[K]| kinds.iter().any(|kind| context.facts.kinds.contains(kind));
     let sets_insert_id = context.facts.functions.iter().any(|it| it.ends_with(".last_insert_id"));
-    let stores_values = uses_variables || sets_insert_id || has_kind(&[K::Insert, K::Update]);
+    let stores_values =
+        uses_variables || sets_insert_id || has_kind(&[K::Insert, K::Update, K::Set]);
     let defines_table = context.facts.ddl.kinds.contains("table");
     let may_move_data = defines_table || (stores_values && context.may_read_sensitive_data());
     if !may_move_data && !context.may_involve_program() {

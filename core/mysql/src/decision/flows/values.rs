@@ -11,6 +11,9 @@ use crate::syntax::words::is_never_a_name;
 /// The name of the temporary table whose columns stand for the session's user variables.
 const VARIABLES: &str = " variables";
 
+/// The column of [`VARIABLES`] that stands for all system variables, and for the value that `LAST_INSERT_ID` keeps.
+const SYSTEM_VARIABLES: &str = "@@";
+
 /// The words after which a value must follow, so that the next name is not an alias.
 const OPERATOR_WORDS: [&str; 22] = [
     "and", "or", "xor", "not", "is", "like", "rlike", "regexp", "between", "div", "mod", "collate",
@@ -55,7 +58,10 @@ impl FlowTracer<'_> {
                 sources.add(&value);
                 return value_end;
             }
-            TokenKind::UserVariable => sources.add(&self.read_variable(tokens, at)),
+            TokenKind::UserVariable => {
+                sources.add(&self.read_variable(&variable_name(&tokens.text(at..at + 1))))
+            }
+            TokenKind::SystemVariable => sources.add(&self.read_variable(SYSTEM_VARIABLES)),
 
             TokenKind::Word if is_call && matches!(word, "count" | "exists" | "over") => {
                 return tokens.skip_group(at + 1);
@@ -67,8 +73,8 @@ impl FlowTracer<'_> {
             // The function keeps its argument, as a variable does.
             TokenKind::Word if is_call && word == "last_insert_id" => {
                 let value = self.trace_parentheses(tokens, at + 1);
-                self.assign_variable(tokens, at, &value);
-                sources.add(&self.read_variable(tokens, at));
+                self.assign_system_variable(&value);
+                sources.add(&self.read_variable(SYSTEM_VARIABLES));
                 return tokens.skip_group(at + 1);
             }
             // An aggregate's own order is only an order. That of `WITHIN GROUP` has its values.
@@ -124,10 +130,14 @@ impl FlowTracer<'_> {
         inserted.sources_named(column).unwrap_or_else(|| inserted.unnamed_sources())
     }
 
-    fn read_variable(&self, tokens: &Tokens, at: usize) -> Sources {
+    fn read_variable(&self, name: &str) -> Sources {
         let variables = self.trace.table_row(&TableName::temporary(VARIABLES), ValueForm::Real);
-        let sources = variables.sources_named(&variable_name(&tokens.text(at..at + 1)));
-        sources.unwrap_or_else(|| variables.unnamed_sources())
+        variables.sources_named(name).unwrap_or_else(|| variables.unnamed_sources())
+    }
+
+    /// Records that some system variable gets a value with these sources.
+    pub(super) fn assign_system_variable(&mut self, sources: &Sources) {
+        self.trace.store(&TableName::temporary(VARIABLES), Some(SYSTEM_VARIABLES), sources);
     }
 
     /// Records that the user variable at `at` gets a value with these sources.

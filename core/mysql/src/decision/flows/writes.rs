@@ -36,7 +36,18 @@ impl FlowTracer<'_> {
 
         // The values can name the columns of the new row, and so can an upsert those of the old one.
         self.scope.enter();
-        let inserted = self.insert_source(tokens, source.clone(), &table, &targets);
+        let mut inserted = self.insert_source(tokens, source.clone(), &table, &targets);
+        let is_listed = matches!(tokens.keyword(source.start), "values" | "value" | "set");
+        if is_listed && !inserted.all_sources().is_empty() {
+            let mut new_row = self.table_row(&table, ValueForm::Masked);
+            new_row.merge(&Row::unknown(inserted.all_sources()));
+
+            self.scope.enter();
+            self.scope.add_table(&name.name, new_row);
+            inserted = self.insert_source(tokens, source.clone(), &table, &targets);
+            self.scope.leave();
+        }
+
         if let Some(upsert_at) = upsert_at {
             let row = self.read_named_table(&name).1;
             self.scope.add_table(&name.name, row.clone());
@@ -132,12 +143,14 @@ impl FlowTracer<'_> {
         }
     }
 
-    /// Records the user variables in the list of `SET`.
+    /// Records the variables in the list of `SET`.
     pub(super) fn trace_set(&mut self, tokens: &Tokens, list: Range<usize>) {
         for item in tokens.split_at_commas(list) {
             let sources = self.trace_value(tokens, item.start + 1..item.end);
             if tokens.kind(item.start) == TokenKind::UserVariable {
                 self.assign_variable(tokens, item.start, &sources);
+            } else {
+                self.assign_system_variable(&sources);
             }
         }
     }

@@ -273,6 +273,11 @@ impl FlowTracer<'_> {
         let mut row = self.trace.table_row(table, self.form);
         let is_unchanged = self.trace.exists_after_changes(table).is_none();
         let relation = self.trace.context.catalog.relation(&table.schema, &table.name);
+
+        // Several system views show the session's settings.
+        if relation.is_some_and(Relation::is_system) {
+            row.merge(&Row::unknown(self.sources_of_settings()));
+        }
         if is_unchanged && let Some(view) = relation.filter(|it| self.passes_on_base_tags(it)) {
             row.merge(&self.trace_view_definition(view));
             self.views.insert(table.clone(), row.clone());

@@ -68,18 +68,20 @@ impl FlowTracer<'_> {
             sources.add(&self.trace_value(&mut call.agg_order));
         }
 
-        let settings = TableName::temporary(SETTINGS);
         match name.as_str() {
-            "set_config" => self.trace.store(&settings, None, &sources),
-            "current_setting" => {
-                sources.add(&self.trace.table_row(&settings, self.form).all_sources())
-            }
+            "set_config" => self.trace.store(&TableName::temporary(SETTINGS), None, &sources),
+            "current_setting" | "pg_show_all_settings" => sources.add(&self.sources_of_settings()),
             _ => {
                 self.trace_bodies(&name, &sources);
                 sources.add(&self.sources_read_by_function(name, call.args.len()));
             }
         }
         sources
+    }
+
+    /// Returns the sources of all that the session has stored in its settings.
+    pub(super) fn sources_of_settings(&self) -> Sources {
+        self.trace.table_row(&TableName::temporary(SETTINGS), self.form).all_sources()
     }
 
     /// Returns the sensitive columns that the user-defined functions with this name read. No mask applies inside them.
