@@ -42,6 +42,7 @@ pub fn decide(
     if let Command::ApproveChange { change, .. } = &submission.command {
         events.extend(decide_approved_change(state, submission.at, &events, change)?);
     }
+    events.extend(identity::tokens::revoke_dependents(state, submission.at, &events));
     events.extend(identity::administrator_rule::auto_enable_event(state, submission, &events));
     Ok(events)
 }

@@ -9,7 +9,7 @@ use writ_model::{
 };
 
 use super::memberships::{groups_after_mapping, mappings_allowed_by_scim};
-use crate::decide::identity::{principals, tokens};
+use crate::decide::identity::principals;
 use crate::event::Event;
 use crate::state::ControlState;
 use crate::types::federation::claims::Claims;
@@ -262,6 +262,5 @@ pub(super) fn end_login(
         return Vec::new();
     }
     let expires_at = at.plus(LOGIN_REVOCATION_RETENTION).max(usable_until.unwrap_or_default());
-    let delegations = tokens::end_delegations_of_login(state, at, login);
-    [vec![Event::TokenRevoked { id, expires_at }], delegations].concat()
+    vec![Event::TokenRevoked { id, expires_at }]
 }

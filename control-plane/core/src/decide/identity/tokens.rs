@@ -3,6 +3,8 @@
 //! Users' own tokens end with their sessions. `tokens_ended` revokes all of a principal's tokens at
 //! once.
 
+use std::collections::BTreeSet;
+
 use writ_model::ids::PrincipalKind;
 use writ_model::{PrincipalId, Timestamp};
 
@@ -59,23 +61,35 @@ pub(super) fn revoke(
         return Ok(Vec::new());
     }
     let expires_at = known.ok_or_else(unknown)?.token.expires_at;
-
-    let runs = end_delegations_of_login(state, at, &id);
-    Ok([Event::TokenRevoked { id, expires_at }].into_iter().chain(runs).collect())
+    Ok(vec![Event::TokenRevoked { id, expires_at }])
 }
 
-/// Returns the events that end the delegations which were started with a single sign-on login, or the runs of a token.
-pub(crate) fn end_delegations_of_login(
+/// Returns the events that end the runs and delegations which were started with a token or a login that `events` revoke.
+pub(crate) fn revoke_dependents(
     state: &ControlState,
     at: Timestamp,
-    login: &str,
+    events: &[Event],
 ) -> Vec<Event> {
-    let started = state.active_delegations(at).filter(|(_, it)| it.login.as_deref() == Some(login));
-    let revoked = |IssuedToken { id, expires_at, .. }: &IssuedToken| Event::TokenRevoked {
-        id: id.clone(),
-        expires_at: *expires_at,
-    };
-    started.map(|(given, _)| revoked(&given.token)).collect()
+    let mut revoked = BTreeSet::new();
+    for event in events {
+        if let Event::TokenRevoked { id, .. } = event {
+            revoked.insert(id);
+        }
+    }
+    if revoked.is_empty() {
+        return Vec::new();
+    }
+
+    let mut dependents = Vec::new();
+    for (given, delegation) in state.active_delegations(at) {
+        let IssuedToken { id, expires_at, .. } = &given.token;
+        if delegation.login.as_ref().is_some_and(|login| revoked.contains(login))
+            && !revoked.contains(id)
+        {
+            dependents.push(Event::TokenRevoked { id: id.clone(), expires_at: *expires_at });
+        }
+    }
+    dependents
 }
 
 /// Checks that the issuer `by` may issue another token. One limit applies to each issuer, and one
