@@ -2,6 +2,7 @@
 //! sessions' statements are decided against.
 
 mod handle;
+mod rebuilt_tables;
 mod reports;
 pub(crate) mod served;
 mod templates;

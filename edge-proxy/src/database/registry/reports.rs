@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 use writ_model::DatabaseName;
 use writ_model::config::ColumnClassification;
 
 use super::ReportPort;
+use super::rebuilt_tables::RebuiltTables;
 use crate::database::DatabaseView;
 
 /// Delay before a failed classification report is retried.
@@ -25,15 +27,19 @@ pub(super) async fn report_classification_changes(
     mut views: watch::Receiver<Option<Arc<DatabaseView>>>,
     report: ReportPort,
 ) {
-    let mut last_reported: Option<Arc<Vec<ColumnClassification>>> = None;
+    let mut last_reported: Option<Vec<ColumnClassification>> = None;
+    let mut rebuilt = RebuiltTables::default();
     loop {
+        let now = Instant::now();
         let latest_view = views.borrow_and_update().clone();
         let classified_view = latest_view.filter(|view| view.is_classified);
-        let findings = classified_view.map(|view| Arc::clone(&view.findings));
+        let reported = last_reported.as_deref().unwrap_or_default();
+        let findings =
+            classified_view.map(|view| rebuilt.next_report(&view.findings, reported, now));
         if let Some(findings) = findings
             && last_reported.as_ref() != Some(&findings)
         {
-            let request = report(database.clone(), findings.to_vec());
+            let request = report(database.clone(), findings.clone());
             let answer = match tokio::time::timeout(REPORT_TIMEOUT, request).await {
                 Ok(answer) => answer,
                 Err(_) => Err("the control plane did not answer in time".into()),
@@ -54,7 +60,13 @@ pub(super) async fn report_classification_changes(
         }
 
         // Wait for the next view. The channel closes when the database is no longer watched.
-        if views.changed().await.is_err() {
+        let changed = match rebuilt.next_deadline(now) {
+            Some(deadline) => {
+                tokio::time::timeout_at(deadline, views.changed()).await.unwrap_or(Ok(()))
+            }
+            None => views.changed().await,
+        };
+        if changed.is_err() {
             return;
         }
     }
