@@ -22,15 +22,15 @@ fn can_be_hexadecimal(kind: DataCategory) -> bool {
     use DataCategory as C;
 
     match kind {
-        C::Password | C::Key | C::Mac | C::HealthRecord | C::Unclassified => true,
+        C::Password | C::Key | C::Mac | C::Ip | C::Location | C::HealthRecord | C::Unclassified => {
+            true
+        }
         C::Email
         | C::Phone
         | C::Name
         | C::Address
         | C::BirthDate
         | C::NationalId
-        | C::Ip
-        | C::Location
         | C::Salary
         | C::Employment
         | C::Financial

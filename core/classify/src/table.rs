@@ -81,7 +81,8 @@ fn classify_columns(
 fn assess_alone(sample: &ColumnSample) -> ColumnAssessment {
     match organizations::reassess_organization_names(sample, assess_column(sample)) {
         ColumnAssessment::Is(kind, ..) if pseudonyms::rule_out(sample, kind) => {
-            ColumnAssessment::Harmless(80, pseudonyms::HARMLESS_REASON)
+            // Real values can arrive later, so results are still screened.
+            ColumnAssessment::Harmless(SMALL_SAMPLE_CONFIDENCE_MAX, pseudonyms::HARMLESS_REASON)
         }
         other => other,
     }

@@ -185,6 +185,9 @@ fn a_pseudonym_does_not_get_the_tag_of_its_name() {
     for name in ["full_name", "name", "diagnosis", "ssn", "salary"] {
         assert!(!is_tagged(name, 30) && !is_tagged(name, 11), "{name}");
     }
+    let passports =
+        column("users", "passport_number", "text", rows(|n| format!("c{}", n.digits(8))));
+    assert!(writ_classify::classify_table(&[passports])[0].tag.is_some(), "too few letters");
     assert!(is_tagged("diagnosis", 32), "MD5 has no key");
     assert!(is_tagged("api_key", 30) && is_tagged("password", 30), "a secret can be hexadecimal");
 }
