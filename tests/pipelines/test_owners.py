@@ -82,8 +82,23 @@ def test_a_view_that_filters_on_a_masked_column_is_held(dev):
     shop.analyst_reads("SELECT id FROM marts.shown")
 
     for query in ("SELECT g FROM staff, generate_series(1, 9) g WHERE g = salary", "SELECT g FROM marts.shown JOIN generate_series(1, 9) g ON g = a",
-                  "SELECT id, rank() OVER (ORDER BY salary) FROM staff", "SELECT id FROM customers WHERE email > chr(109)"):
+                  "SELECT id, rank() OVER (ORDER BY salary) FROM staff", "SELECT id FROM customers WHERE email > chr(109)",
+                  "SELECT id, salary FROM staff UNION ALL SELECT -g, g FROM generate_series(1, 9) g ORDER BY 2"):
         assert "pack.hold-definitions-over-masks" in shop.held(marts, f"CREATE VIEW marts.guess AS {query}")["rules"]
+
+    run_all(marts, "CREATE VIEW marts.zeros AS SELECT id, 0 AS a FROM staff", "CREATE VIEW marts.probe AS SELECT id FROM marts.zeros WHERE a = 5")
+    shop.held(marts, "CREATE OR REPLACE VIEW marts.zeros AS SELECT id, salary AS a FROM staff")
+    marts.run("CREATE OR REPLACE VIEW marts.shown AS SELECT id, salary AS a FROM staff ORDER BY id").ok()
+
+
+def test_an_owner_stores_masks_only_in_its_own_tables(dev):
+    shop = PipelineShop(dev, "postgresql")
+    marts = service_session(shop, "marts")
+    run_all(marts, "CREATE SCHEMA IF NOT EXISTS marts", "CREATE TABLE marts.stored (id int, n int)", "CREATE VIEW marts.staff_floors AS SELECT id, floor FROM staff")
+
+    copy = "INSERT INTO marts.%s SELECT id + 100, salary FROM staff WHERE id = 1"
+    marts.run(copy % "stored").ok()
+    assert "would store its mask" in marts.run(copy % "staff_floors").error
 
 
 def test_stored_pseudonyms_join_their_source_and_are_not_tagged_again(dev):

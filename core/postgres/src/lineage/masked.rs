@@ -147,30 +147,6 @@ pub(crate) fn find_computations_on_masks(
     }
 }
 
-/// Returns true if `tree` defines a view that computes with masked columns, other than by comparing pseudonyms.
-///
-/// A principal who sees the real values may copy that view. Its filters then pass on no tag, but reveal the values to its author.
-pub(crate) fn defines_view_computing_on_masks(
-    tree: pb::ParseResult,
-    facts: &StatementFacts,
-    catalog: &Catalog,
-    names: &NameContext,
-    masks: &ColumnMasks,
-) -> bool {
-    let mut queries = tree;
-    for raw in &mut queries.stmts {
-        raw.stmt = match raw.stmt.take().and_then(|statement| statement.node) {
-            Some(NodeEnum::ViewStmt(view)) => view.query,
-            _ => None,
-        };
-    }
-
-    let uses = find_computations_on_masks(&queries, facts, catalog, names, masks, &BTreeSet::new());
-    let is_exact =
-        |it: &MaskComputation| it.misuse.is_none() && matches!(it.mask.kind, MaskKind::Hash { .. });
-    !uses.computations.iter().all(is_exact)
-}
-
 /// Returns true if a relation that the statement reads has a hashed column.
 fn reads_hash(facts: &StatementFacts, masks: &ColumnMasks) -> bool {
     let relations = facts.reads.iter().chain(&facts.writes);
@@ -241,8 +217,10 @@ fn loses_data(lookup: MaskLookup<'_>, source: SourceColumn, target: SourceColumn
         mask_expressions::is_constant(&mask) || matches!(mask.kind, MaskKind::HarmlessKeys { .. });
 
     let table = lookup.catalog.relation_by_oid(target.relation);
+    // The column behind a view can be in any schema, and can be the source itself.
+    let is_view = table.is_some_and(|it| it.definition.is_some());
     let is_owned = table.zip(lookup.masks).is_some_and(|(it, masks)| masks.owns_schema(&it.schema));
-    (is_placeholder && !is_owned) || source == target
+    is_view || (is_placeholder && !is_owned) || source == target
 }
 
 /// Adds `part` to `sum`, without the sources for which `is_exact` holds if `part` is a plain column.

@@ -9,8 +9,9 @@ pub use hashes::HashParameter;
 pub(crate) use hashes::looks_like_hash;
 use helpers::{columns_budget_cost, find_cte, is_column, push_from_item, rename_columns};
 use mask_lookup::MaskLookup;
+pub(crate) use masked::find_computations_on_masks;
 pub use masked::{MaskComputation, MaskUses, unmasked_view_columns};
-pub(crate) use masked::{defines_view_computing_on_masks, find_computations_on_masks};
+pub(crate) use owned_views::defines_view_computing_on_masks;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use temporary_copies::CopyTracker;
 use writ_model::lineage::{
@@ -701,6 +702,7 @@ mod helpers;
 mod mask_lookup;
 mod masked;
 mod ordering;
+mod owned_views;
 mod periods;
 mod set_operations;
 mod temporary_copies;

@@ -8,6 +8,7 @@ use super::helpers::{column_number, is_column};
 use super::{
     FromItemColumns, LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn,
 };
+use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::nodes::{assigned_columns, is_const_or_param};
 use crate::syntax_tree::parse;
 
@@ -16,7 +17,7 @@ use crate::syntax_tree::parse;
 struct WrittenRelation<'a> {
     name: &'a pb::RangeVar,
     alias: &'a str,
-    /// `None` if the catalog does not have it, or if it is an expanded view.
+    /// `None` if the catalog does not have it, or if it is an expanded view that no mask can be inserted into.
     table: Option<&'a Relation>,
 }
 
@@ -48,6 +49,9 @@ impl<'a> LineagePass<'a> {
         let target_item = self.trace_range_var(target_name, &scope);
         let table = match target_item.columns {
             FromItemColumns::Relation(relation) => Some(relation),
+            _ if matches!(statement, NodeEnum::InsertStmt(_) | NodeEnum::MergeStmt(_)) => {
+                self.view_receiving_masks(target_name)
+            }
             _ => None,
         };
         let target = WrittenRelation { name: target_name, alias: target_item.alias, table };
@@ -87,6 +91,17 @@ impl<'a> LineagePass<'a> {
         let columns = self.trace_select_list(&returning.exprs, &scope);
         self.lineage.outputs = columns.iter().map(|column| column.value.clone()).collect();
         Some(columns)
+    }
+
+    /// Returns the view that `name` refers to, if this pass looks for stored masks.
+    fn view_receiving_masks(&self, name: &pb::RangeVar) -> Option<&'a Relation> {
+        self.masks?;
+        match self.names.resolve_relation_name(self.catalog, &name.schemaname, &name.relname) {
+            ResolvedRelation::Relation(view) => Some(view),
+            ResolvedRelation::System(_)
+            | ResolvedRelation::Temporary
+            | ResolvedRelation::Unknown => None,
+        }
     }
 
     /// Adds the source of a MERGE to `scope`, and records the columns that its conditions use.
