@@ -8,7 +8,7 @@ import pytest
 from approvals.helpers import Deployment, approve
 from testkit.dev import until
 
-from .helpers import has_secret
+from .helpers import PipelineShop, has_secret
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -40,6 +40,18 @@ def test_a_backfill_and_a_rename_keep_a_manual_tag_during_the_deployment(shop):
             session.run(statement).ok()
             assert not any(has_secret(shop.connect("ANALYST").run(f"SELECT * FROM {table}").rows) for table in ("graded", "marked")), statement
         assert shop.masked_columns("marked") == [1, 2]
+    finally:
+        stop(run)
+
+
+def test_a_copy_of_the_servers_statistics_is_masked(dev):
+    shop = PipelineShop(dev, "postgresql")
+    shop.direct("ANALYZE staff")
+    run, session = start_deployment(shop)
+    try:
+        session.run("CREATE TABLE bounds AS SELECT 1 AS a, histogram_bounds::text AS b FROM pg_stats WHERE attname = 'salary'").ok()
+        assert has_secret(shop.direct("SELECT * FROM bounds")), "control"
+        assert shop.masked_columns("bounds") == [1]
     finally:
         stop(run)
 

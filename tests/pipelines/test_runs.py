@@ -7,7 +7,7 @@ import pytest
 
 from testkit.dev import until
 
-from .helpers import PipelineShop, Run, flow_events, has_secret, start_with_owners
+from .helpers import PipelineShop, Run, flow_events, has_secret, service_session, start_with_owners
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -91,6 +91,24 @@ def test_a_confirmed_name_does_not_unmask_a_later_sql_copy(shop):
     with Run(shop, "swap") as run:
         run.execute("DROP TABLE ml.final", "CREATE TABLE ml.staged AS SELECT id, salary AS f1 FROM staff", rename)
     assert shop.masked_columns("ml.final") == [1]
+
+
+def test_a_confirmation_covers_neither_a_kept_column_nor_a_copy_in_a_partition(dev):
+    shop = PipelineShop(dev, "postgresql")
+    with Run(shop, "split") as run:
+        run.execute("CREATE SCHEMA IF NOT EXISTS ml", "SELECT salary FROM staff", "CREATE TABLE ml.split (id int, n int) PARTITION BY RANGE (id)",
+                    "CREATE TABLE ml.pair (id int, shown int, kept int)", "INSERT INTO ml.pair VALUES (1, 0, 700001)")
+    scorer = service_session(shop, "scorer")
+    for statement in "CREATE TABLE ml.part PARTITION OF ml.split DEFAULT", "INSERT INTO ml.part SELECT id, salary FROM staff":
+        scorer.run(statement).ok()
+
+    dev.writ("jobs", "confirm", "split", "shop", "ml.split", "ml.pair", "--keep", "ml.pair.kept", token="ADMIN")
+    until("the confirmation", lambda: shop.masked_columns("ml.pair") == [2])
+    assert shop.masked_columns("ml.split") == [1]
+
+    with Run(shop, "split") as run:
+        assert "flow.exposure" in run.connect().run("UPDATE ml.pair SET shown = kept WHERE id = 1").error
+    dev.writ("approvals", "deny", dev.pending()[0]["id"], "--reason", "only a test", token="DBA1")
 
 
 def test_a_run_is_labelled_stopped_and_found_in_the_audit_log(dev):

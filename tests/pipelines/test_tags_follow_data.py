@@ -5,7 +5,7 @@ import pytest
 from mysql.engines import NAMES
 from testkit.dev import until
 
-from .helpers import TAG, flow_events, has_secret
+from .helpers import TAG, PipelineShop, flow_events, has_secret
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -109,6 +109,12 @@ def test_a_copy_of_salaries_is_masked_and_a_repeated_run_adds_no_event(shop):
     # The control: the classifier does not recognize such a column by itself.
     shop.direct("CREATE TABLE direct_scores AS SELECT id, salary * 2 AS weight FROM staff")
     assert has_secret(shop.analyst_reads("SELECT * FROM direct_scores"))
+
+
+def test_a_column_that_alter_type_renames_keeps_its_tag(dev):
+    shop = PipelineShop(dev, "postgresql")
+    shop.run_pipeline("CREATE TABLE typed AS SELECT id, salary AS a FROM staff", "ALTER TYPE typed RENAME ATTRIBUTE a TO b")
+    assert shop.masked_columns("typed") == [1]
 
 
 def test_a_dba_can_unmask_a_copy_and_undo_that(shop):

@@ -4,9 +4,9 @@
 //! sensitive values, each new column that it can fill therefore *may derive* from them, and gets their tags.
 
 use writ_model::flow::{
-    ALL_COLUMNS, ColumnFlow, FlowKind, deployment_source, is_program_source, job_source,
+    ALL_COLUMNS, ColumnFlow, FlowKind, FlowStatus, deployment_source, is_program_source, job_source,
 };
-use writ_model::{ColumnRef, StatementKind};
+use writ_model::{ColumnRef, Relation, StatementKind};
 
 use super::rows::{Row, Sources};
 use super::settle::StatementFlows;
@@ -22,6 +22,13 @@ impl FlowContext<'_> {
             (None, Some(_)) => Some(deployment_source(delegation.id.as_str())),
             (None, None) => None,
         }
+    }
+
+    /// Returns true if `program` is the session's, and nobody has confirmed any column that it has made in `table`.
+    pub(super) fn is_unconfirmed_output(&self, table: &Relation, program: &ColumnRef) -> bool {
+        let mut recorded = self.known.flows.of_table(&table.schema, &table.name).iter();
+        self.program().as_ref() == Some(program)
+            && !recorded.any(|it| it.status == FlowStatus::Harmless && it.flow.source == *program)
     }
 
     /// Returns true if the statement may give sensitive values to a run or a deployment, or store values that it has got.

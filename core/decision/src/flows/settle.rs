@@ -178,7 +178,7 @@ fn settle_column(
 
     // A tag that the column only has from a program ends with a confirmation, so it covers no other flow.
     let mut provisional = tags.clone();
-    provisional.retain(|tag| !known.program_sources(target, tag).is_empty());
+    provisional.retain(|tag| holders.iter().any(|it| !known.program_sources(it, tag).is_empty()));
     tags.retain(|tag| !provisional.contains(tag));
 
     for (source, source_tags) in sources.iter() {

@@ -160,12 +160,21 @@ impl FlowContext<'_> {
             }
 
             let holder = column_ref(relation, column);
+            if is_statistics_table(relation) && !self.sensitive.tags(&holder).is_empty() {
+                let all_tags = self.sensitive.list().iter().map(|entry| &entry.tag);
+                all_tags
+                    .filter(|tag| is_inherited_tag(tag))
+                    .for_each(|tag| sources.add_tag(&holder, tag));
+            }
+
             for tag in self.sensitive.tags(&holder).iter().filter(|tag| is_inherited_tag(tag)) {
                 // A program's copy of a column that only may derive from its own data is confirmed, or released, with
-                // that column. Nobody else's copy may use the program's confirmations.
+                // that column. Nobody else's copy may use the program's confirmations, nor may that of a kept column.
                 let programs = self.known.program_sources(&holder, tag);
                 match programs.as_slice() {
-                    [program] if mask.is_none() && self.program().as_ref() == Some(program) => {
+                    [program]
+                        if mask.is_none() && self.is_unconfirmed_output(relation, program) =>
+                    {
                         sources.add_tag(program, tag)
                     }
                     _ => sources.add_tag(&column_ref(named, column), tag),
@@ -198,6 +207,20 @@ impl FlowContext<'_> {
                 || run.as_ref().is_some_and(|run| run.contains(&column_ref(holder, &column.name)))
         })
     }
+}
+
+/// Returns true for a table in which the server keeps sample values of every column.
+fn is_statistics_table(table: &Relation) -> bool {
+    const NAMES: [&str; 7] = [
+        "pg_statistic",
+        "pg_statistic_ext_data",
+        "pg_stats",
+        "pg_stats_ext",
+        "pg_stats_ext_exprs",
+        "column_stats",
+        "column_statistics",
+    ];
+    table.is_system() && NAMES.iter().any(|name| table.name.eq_ignore_ascii_case(name))
 }
 
 /// Returns true if a mask shows something that another principal's mask of the same tag may hide. A pseudonym does not.

@@ -187,7 +187,10 @@ impl FlowTracer<'_> {
             return;
         };
         match rename.rename_type() {
-            pb::ObjectType::ObjectColumn if !self.is_plain_view(&table) => {
+            // ALTER TYPE can rename a table's column too.
+            pb::ObjectType::ObjectColumn | pb::ObjectType::ObjectAttribute
+                if !self.is_plain_view(&table) =>
+            {
                 self.trace
                     .rename_columns(&table, &[(rename.subname.clone(), rename.newname.clone())]);
             }
