@@ -237,6 +237,12 @@ fn suggest_ownership(traffic: &RecordedTraffic, databases: &[DatabaseProfile]) -
             .insert(format!("{}/{}", group.inputs.environment, group.inputs.database));
     }
 
+    // A service that only adds tables, as for each new tenant, gets rules that cover future schemas instead.
+    let mut observed = observe_mode_statements(traffic);
+    if !observed.any(|(_, facts)| facts.kinds.contains(&StatementKind::Drop)) {
+        return Declaration::default();
+    }
+
     let all_facts =
         traffic.groups.iter().filter_map(|group| Some(&traffic.facts_for_group(group)?.0));
     let mut definitions =
