@@ -5,7 +5,7 @@
 -- on: control_event
 
 -- The edges found sensitive data in a column that their earlier reports did not list as sensitive. A database's first report is
--- not compared with anything.
+-- not compared with anything. A copy that has inherited its tags is not reported.
 WITH events AS (
     -- Several control plane nodes can record the same event. A long report has several events.
     SELECT event_seq, payload, min(time) AS time, min(lake_index) AS lake_index, payload::jsonb ->> 'database' AS database,
@@ -29,11 +29,17 @@ WITH events AS (
     FROM entries
     WHERE entry ->> 'tag' <> 'unclassified'
     GROUP BY 1, 2, 3, 4
+), copies AS (
+    -- A report names its database with or without the environment.
+    SELECT database || ' ' || flow_target AS name FROM flows WHERE kind = 'copy'
+    UNION
+    SELECT environment || '/' || database || ' ' || flow_target FROM flows WHERE kind = 'copy'
 )
 SELECT max(time) AS time, max(lake_index) AS lake_index, database, schema_name || '.' || relation_name AS table_name, count(*) AS occurrences,
     relation_name || ' in ' || database || ' has new sensitive data: ' || string_agg(column_name || ' (' || tag || ')', ', ' ORDER BY column_name) AS summary
 FROM sensitive
 WHERE lake_index >= :first_record AND report > 1
+  AND database || ' ' || schema_name || '.' || relation_name || '.' || column_name NOT IN (SELECT name FROM copies)
 GROUP BY database, schema_name, relation_name
 ORDER BY 1, 3, 4
 LIMIT 1000
