@@ -48,7 +48,7 @@ WRONG = {
     "SELECT count(*) FROM customers WHERE email > 'm'": "this computation",
     "SELECT count(DISTINCT left(email, 1)) FROM customers": "this computation",
     "WITH parts AS (SELECT substr(email, 1, 3) AS part FROM customers) SELECT count(DISTINCT part) FROM parts": "this computation",
-    "SELECT count(*) FROM customers c JOIN signups s ON c.email::varchar(31) = s.email": "this computation",
+    "SELECT count(*) FROM customers c JOIN signups s ON c.email::varchar(29) = s.email": "this computation",
     "SELECT count(*) FROM mail_domains": "this computation",
     "SELECT count(*) FROM customers WHERE email = 'ann@example.com'": "never equals a real value",
     "SELECT count(*) FROM customers WHERE lower(email) IN ('ann@example.com')": "never equals a real value",
