@@ -42,7 +42,7 @@ def typescript_client():
 
 @pytest.fixture
 def conformance():
-    return tools.npm("mcp-conformance", "@modelcontextprotocol/conformance@0.1.16", "node@22") / "node_modules/.bin"
+    return tools.npm("mcp-conformance", "@modelcontextprotocol/conformance@0.1.16") / "node_modules/.bin"
 
 
 def start_task(dev, client, transport, table):

@@ -66,7 +66,7 @@ def dev(new_dev):
 @pytest.mark.parametrize("tool", PROJECTS)
 def test_a_tool_needs_one_approval(dev, tmp_path, tool):
     python = tools.venv("migration-tools", "psycopg[binary]", "django", "alembic")
-    node = tools.npm("migration-tools", "dbmate", "node-pg-migrate@7", "pg") / "node_modules/.bin"
+    node = tools.npm("migration-tools", "dbmate", "node-pg-migrate", "pg") / "node_modules/.bin"
     files, command = PROJECTS[tool]
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)

@@ -19,6 +19,7 @@ CACHE = pathlib.Path(os.environ.get("WRIT_TEST_TOOLS") or pathlib.Path.home() / 
 SYSTEM_PYTHON = "/usr/bin/python3"
 DEBIAN_KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 INSTALL_SECONDS_MAX = 3600
+NODE_VERSION = 26
 # psycopg2 is not listed: the tests use Debian's build.
 PYTEST_PACKAGES = ["pytest>=8", "pytest-xdist>=3.8", "pytest-timeout>=2.3", "psycopg[binary]", "jsonschema[format-nongpl]"]
 
@@ -70,9 +71,13 @@ def jdbc():
 
 
 def nodejs():
-    """Installs Node.js and npm."""
-    if not (shutil.which("node") and shutil.which("npm")):
-        debian("nodejs", "npm")
+    """Puts a current Node.js and npm on the PATH. Debian's are too old."""
+    installed = shutil.which("node") and shutil.which("npm") and int(run("node", "--print", "parseInt(process.versions.node)"))
+    if installed and installed >= NODE_VERSION:
+        return
+    if not shutil.which("micromamba"):
+        raise MissingTool(f"needs Node.js {NODE_VERSION} or micromamba")
+    os.environ["PATH"] = f"{conda('nodejs', f'nodejs={NODE_VERSION}')}:{os.environ['PATH']}"
 
 
 def _cached(directory, packages, install):

@@ -36,7 +36,7 @@ pub(crate) struct DevStartArgs {
     /// Run the control plane, the edge and the lake as separate processes
     #[arg(long)]
     pub(crate) separate: bool,
-    /// Also run a local identity provider with sample users (needs Node.js and npm)
+    /// Also run a local identity provider with sample users (needs Node.js 26 and npm)
     #[arg(long)]
     pub(crate) oidc: bool,
     /// Also run a private MariaDB with the sample shop, as the database shop-mysql

@@ -15,8 +15,7 @@ use crate::dev_support::{poll_until, print_progress, process};
 use crate::failure::{Failure, Result};
 use crate::settings::{read_or_create_secret, write_private};
 
-/// The last major version that runs on Debian 12's Node.js.
-const NPM_PACKAGE: &str = "oidc-provider@8.8.1";
+const NPM_PACKAGE: &str = "oidc-provider@9.17.0";
 const SCRIPT: &str = include_str!("oidc/provider.mjs");
 const USERS: &str = include_str!("oidc/users.json");
 /// The provider's name in Writ.
@@ -65,7 +64,7 @@ pub(super) fn install(dir: &Path) -> Result<()> {
 
 fn nodejs_start_error(error: &std::io::Error) -> Failure {
     Failure::other(format!(
-        "--oidc needs Node.js and npm ({error}); on Debian, install nodejs and npm"
+        "--oidc needs Node.js 26 and npm ({error}); install them from https://nodejs.org"
     ))
 }
 

@@ -9,8 +9,8 @@ use sqlx::postgres::{
     PgPoolOptions, PgRow, PgTypeInfo, PgValueRef,
 };
 use sqlx::{
-    Column, Connection, Decode, Encode, Error, Executor, Postgres, Row, Statement, Type, TypeInfo,
-    ValueRef,
+    AssertSqlSafe, Column, Connection, Decode, Encode, Error, Executor, Postgres, Row, Statement,
+    Type, TypeInfo, ValueRef,
 };
 
 use crate::cells::{Cells, FORMATS, Failed, digest, hex, lines, put, unsupported};
@@ -73,7 +73,7 @@ fn raw(row: &PgRow, column: usize) -> Value {
 }
 
 async fn number(on: &mut PgConnection, text: &str) -> Value {
-    or_failure(sqlx::query_scalar::<_, i64>(text).fetch_one(on).await)
+    or_failure(sqlx::query_scalar::<_, i64>(AssertSqlSafe(text)).fetch_one(on).await)
 }
 
 async fn types(on: &mut PgConnection, cells: &Cells) -> Result<(), Error> {
@@ -81,7 +81,7 @@ async fn types(on: &mut PgConnection, cells: &Cells) -> Result<(), Error> {
         let mut results = Vec::new();
         let mut back = Vec::new();
         for literal in literals.iter().map(Some).chain([None]) {
-            let row = match sqlx::query(&format!("SELECT ($1::text)::{name}"))
+            let row = match sqlx::query(AssertSqlSafe(format!("SELECT ($1::text)::{name}")))
                 .bind(literal)
                 .fetch_one(&mut *on)
                 .await
@@ -99,7 +99,10 @@ async fn types(on: &mut PgConnection, cells: &Cells) -> Result<(), Error> {
             let sent = Raw(value.type_info().into_owned(), bytes);
             let text = format!("SELECT ($1::{name})::text");
             back.push(or_failure(
-                sqlx::query_scalar::<_, Option<String>>(&text).bind(sent).fetch_one(&mut *on).await,
+                sqlx::query_scalar::<_, Option<String>>(AssertSqlSafe(text.as_str()))
+                    .bind(sent)
+                    .fetch_one(&mut *on)
+                    .await,
             ));
         }
         put("results as binary", name, results.into());
@@ -109,7 +112,12 @@ async fn types(on: &mut PgConnection, cells: &Cells) -> Result<(), Error> {
             put(
                 "results as text",
                 name,
-                or_failure(sqlx::raw_sql(&text).fetch_one(&mut *on).await.map(|row| raw(&row, 0))),
+                or_failure(
+                    sqlx::raw_sql(AssertSqlSafe(text.as_str()))
+                        .fetch_one(&mut *on)
+                        .await
+                        .map(|row| raw(&row, 0)),
+                ),
             );
         }
     }
@@ -128,15 +136,17 @@ async fn types(on: &mut PgConnection, cells: &Cells) -> Result<(), Error> {
     );
     let marks: Vec<String> = (1..=cells.parameters).map(|n| format!("${n}")).collect();
     let text = format!("SELECT sum(x) FROM unnest(ARRAY[{}]::int[]) x", marks.join(","));
-    let query = (0..cells.parameters)
-        .fold(sqlx::query_scalar::<_, i64>(&text), sqlx::query::QueryScalar::bind);
+    let query = (0..cells.parameters).fold(
+        sqlx::query_scalar::<_, i64>(AssertSqlSafe(text.as_str())),
+        sqlx::query::QueryScalar::bind,
+    );
     put("large values", "10,000 parameters", or_failure(query.fetch_one(on).await));
     Ok(())
 }
 
 async fn prepared(on: &mut PgConnection, cells: &Cells) -> Result<(), Error> {
     let text = "SELECT name, $1::int4 + size FROM m WHERE id = $2";
-    let statement = (&mut *on).prepare(text).await?;
+    let statement = (&mut *on).prepare(sqlx::SqlStr::from_static(text)).await?;
     let mut found = vec![json!(
         statement
             .columns()
@@ -262,12 +272,22 @@ async fn session(on: &mut PgConnection, url: &str, cells: &Cells) -> Result<(), 
         put(
             "errors",
             name,
-            or_failure(sqlx::raw_sql(text).fetch_all(&mut *on).await.map(|r| r.len())),
+            or_failure(
+                sqlx::raw_sql(AssertSqlSafe(text.as_str()))
+                    .fetch_all(&mut *on)
+                    .await
+                    .map(|r| r.len()),
+            ),
         );
         put(
             "errors",
             &format!("{name}, prepared"),
-            or_failure(sqlx::query(text).fetch_all(&mut *on).await.map(|r| r.len())),
+            or_failure(
+                sqlx::query(AssertSqlSafe(text.as_str()))
+                    .fetch_all(&mut *on)
+                    .await
+                    .map(|r| r.len()),
+            ),
         );
     }
     let zero = sqlx::query("SELECT 1 / $1::int4").bind(0).fetch_all(&mut *on).await;
@@ -332,7 +352,7 @@ pub async fn run(url: &str, cells: &Cells) -> Result<(), Failed> {
     put("driver", "version", env!("SQLX").into());
     let mut open = PgConnection::connect(url).await?;
     for text in &cells.setup {
-        sqlx::raw_sql(text).execute(&mut open).await?;
+        sqlx::raw_sql(AssertSqlSafe(text.as_str())).execute(&mut open).await?;
     }
     types(&mut open, cells).await?;
     prepared(&mut open, cells).await?;

@@ -77,7 +77,7 @@ fn tls(root: &str) -> Result<MakeRustlsConnect, Failed> {
     for certificate in rustls_pemfile::certs(&mut std::fs::read(root)?.as_slice()) {
         roots.add(certificate?)?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
