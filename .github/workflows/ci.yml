@@ -18,7 +18,7 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     timeout-minutes: 90
     steps:
@@ -46,7 +46,7 @@ jobs:
     needs: [test, client]
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The packaging tests start containers of their own.
       options: --init --privileged --volume /var/tmp
     timeout-minutes: 180

@@ -16,7 +16,7 @@ jobs:
   rotate:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Some suites create network namespaces and containers.
       options: --init --privileged --volume /var/tmp
     timeout-minutes: 360

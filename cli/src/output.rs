@@ -146,17 +146,14 @@ fn escape_hidden_json_chars(text: &str) -> String {
 /// Renders a table that is no wider than the terminal. Line breaks in cells are removed, so that a
 /// cell cannot forge a row.
 pub(crate) fn render_grid(titles: &[&str], cells: Vec<Vec<String>>) -> String {
+    // The first column is enough to tell rows apart, so omit the lines between them.
+    let style = presets::UTF8_HORIZONTAL_ONLY.row_separator(comfy_table::LineStyle::none());
+
     let mut table = Table::new();
-    table
-        .load_preset(presets::UTF8_HORIZONTAL_ONLY)
-        .set_content_arrangement(ContentArrangement::Dynamic)
-        .set_header(titles);
+    table.load_style(style).set_content_arrangement(ContentArrangement::Dynamic).set_header(titles);
     for row in cells {
         table.add_row(row.iter().map(|cell| collapse_to_one_line(cell)));
     }
-    // The first column is enough to tell rows apart, so omit the lines between them.
-    table.remove_style(comfy_table::TableComponent::HorizontalLines);
-    table.remove_style(comfy_table::TableComponent::MiddleIntersections);
     table.to_string()
 }
 
@@ -270,22 +267,7 @@ pub(crate) fn escape_unprintable(text: &str) -> String {
 /// Returns true if a terminal shows `c` visibly and in place: printable ASCII, and visible letters,
 /// marks, numbers, punctuation and symbols of other scripts.
 fn is_safe_to_print(c: char) -> bool {
-    if c.is_ascii() {
-        return matches!(c, ' '..='~');
-    }
-    // `escape_debug` escapes control, format, space and unassigned characters. It leaves a
-    // combining mark alone only after a letter, hence the `a`.
-    let is_printed = ['a', c].iter().collect::<String>().escape_debug().nth(1) == Some(c);
-    is_printed && !is_invisible(c)
-}
-
-/// Returns true for the letters, marks and the one symbol that render as nothing.
-fn is_invisible(c: char) -> bool {
-    matches!(
-        c,
-        '\u{34f}' | '\u{115f}' | '\u{1160}' | '\u{17b4}' | '\u{17b5}' | '\u{180b}'..='\u{180f}' | '\u{2800}' | '\u{3164}'
-            | '\u{fe00}'..='\u{fe0f}' | '\u{ffa0}' | '\u{e0100}'..='\u{e01ef}'
-    )
+    writ_model::text::is_visible(c) && !writ_model::text::is_invisible_char(c)
 }
 
 /// Formats microseconds since the Unix epoch as `2026-11-21 07:10:09Z`. Returns an empty string for

@@ -49,7 +49,7 @@ impl ControlPlanePorts {
         };
         Self {
             clock: Arc::new(clock),
-            random: Arc::new(|bytes: &mut [u8]| rand::RngCore::fill_bytes(&mut rand::rng(), bytes)),
+            random: Arc::new(|bytes: &mut [u8]| rand::fill(bytes)),
             check_policies: Arc::new(check_policies),
             durability: Durability::Synced,
             console: Arc::new(|_| axum::Router::new()),

@@ -46,21 +46,22 @@ pub fn builder(
     // reqwest uses the process's provider. An error means that one is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let is_https = url.get(..6).is_some_and(|scheme| scheme.eq_ignore_ascii_case("https:"));
-    let builder = ClientBuilder::new()
-        .user_agent("writ")
-        .redirect(redirect::Policy::none())
-        .tls_built_in_root_certs(is_https && ca_pem.is_none());
+    let builder = ClientBuilder::new().user_agent("writ").redirect(redirect::Policy::none());
     let builder = match proxy {
         ProxyUse::ForHttps if is_https => builder,
         ProxyUse::ForHttps | ProxyUse::Never => builder.no_proxy(),
     };
-    let Some(pem) = ca_pem else { return Ok(builder) };
+
+    // A machine that uses only plain HTTP need not have any root certificates.
+    let Some(pem) = ca_pem else {
+        return Ok(if is_https { builder } else { builder.tls_certs_only([]) });
+    };
     let roots =
         Certificate::from_pem_bundle(pem).map_err(describe_error).map_err(HttpError::InvalidCa)?;
     if roots.is_empty() {
         return Err(HttpError::EmptyCa);
     }
-    Ok(roots.into_iter().fold(builder, ClientBuilder::add_root_certificate))
+    Ok(builder.tls_certs_only(roots))
 }
 
 /// Reads the body of `response`. Fails if it has more than `bytes_max` bytes.

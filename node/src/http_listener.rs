@@ -151,7 +151,11 @@ fn load_tls_acceptor(chain_file: &Path, key_file: &Path) -> Result<TlsAcceptor, 
     let chain = CertificateDer::pem_file_iter(chain_file).and_then(Iterator::collect);
     let chain = chain.map_err(|error| failed(chain_file, &error))?;
     let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| failed(key_file, &error))?;
-    let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder =
+        rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let config = builder.and_then(|it| it.with_no_client_auth().with_single_cert(chain, key));
     Ok(Arc::new(config.map_err(|error| failed(chain_file, &error))?).into())
 }
 

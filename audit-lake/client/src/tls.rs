@@ -25,7 +25,7 @@ impl RustlsConnector {
         let file = |error: &dyn std::fmt::Display| LakeError(format!("{}: {error}", ca.display()));
         let pem = std::fs::read(ca).map_err(|error| file(&error))?;
         let verifier = peer::build_verifier(&pem, role).map_err(|error| file(&error))?;
-        let builder = rustls::ClientConfig::builder().dangerous();
+        let builder = peer::client_config_builder().map_err(|error| file(&error))?.dangerous();
         let config = builder.with_custom_certificate_verifier(verifier).with_no_client_auth();
         Ok(Self(Arc::new(config)))
     }

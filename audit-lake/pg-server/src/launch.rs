@@ -1,7 +1,6 @@
 //! Starts and connects to SQL processes. The lake starts the session processes, and they start
 //! their runners in the same way.
 
-use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -166,13 +165,13 @@ impl SqlChild {
 async fn send_roster_updates(
     process: &mut UnixStream,
     mut roster: watch::Receiver<WorkerRoster>,
-) -> Infallible {
+) -> ! {
     loop {
         let mut line = serde_json::to_vec(&*roster.borrow_and_update()).unwrap_or_default();
         line.push(b'\n');
         // A failed write means that the process has exited, which the caller detects.
         if process.write_all(&line).await.is_err() || roster.changed().await.is_err() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
     }
 }

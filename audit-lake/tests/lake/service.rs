@@ -175,8 +175,10 @@ impl Service {
         let mut roots = rustls::RootCertStore::empty();
         let ca = CertificateDer::from_pem_slice(self.authority.ca_pem.as_bytes()).expect("pem");
         roots.add(ca).expect("root");
-        let tls =
-            rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let tls = writ_node::peer::client_config_builder()
+            .expect("TLS")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         let connector = tokio_rustls::TlsConnector::from(Arc::new(tls));
         let name = ServerName::try_from("localhost").expect("name");
         connector.connect(name, socket).await.expect("TLS")

@@ -123,7 +123,7 @@ async fn set(
 
 fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    rand::RngCore::fill_bytes(&mut rand::rng(), &mut bytes);
+    rand::fill(&mut bytes);
     bytes
 }
 

@@ -253,7 +253,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     let ports = EdgePorts {
         clock: clock(),
         new_session_id: Arc::new(new_session_id),
-        random: Arc::new(|bytes: &mut [u8]| rand::RngCore::fill_bytes(&mut rand::rng(), bytes)),
+        random: Arc::new(|bytes: &mut [u8]| rand::fill(bytes)),
     };
     match start(config, ports).await {
         Ok(running) => Ok(RunningPlane::Edge(Box::new(running))),
@@ -328,7 +328,7 @@ fn mcp_config(file: &EdgeFile) -> Result<Option<writ_edge_proxy::mcp::McpConfig>
 #[cfg(feature = "edge")]
 fn new_session_id() -> writ_model::SessionId {
     loop {
-        let id = format!("s-{}", ulid::Ulid::new().to_string().to_lowercase());
+        let id = format!("s-{}", ulid::Ulid::generate().to_string().to_lowercase());
         if let Ok(id) = id.parse() {
             return id;
         }

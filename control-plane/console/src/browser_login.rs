@@ -12,7 +12,7 @@ use axum::routing::post;
 use axum::{Json, Router};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use serde_json::json;
 use tonic::Code;
@@ -48,11 +48,11 @@ pub(crate) fn invitation_url(console: &Console, invitation: &str) -> String {
 }
 
 /// Renders the place where the script lists the browser's keys. After signing in, it opens `next`.
-pub(crate) fn render_saved_logins(next: &str) -> Markup {
+pub(crate) fn render_saved_logins(next: &str) -> Html {
     html! { #saved-logins.stack data-next=(next) hidden {} (render_script()) }
 }
 
-fn render_script() -> Markup {
+fn render_script() -> Html {
     html! {
         p #sign-in-error .notice.bad role="alert" hidden {}
         script src=(assets::versioned_url("sign-in.js")) defer {}

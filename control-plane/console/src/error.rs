@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Code;
 use writ_proto::approvals::APPROVAL_METADATA_KEY;
 
@@ -52,7 +52,7 @@ impl PageError {
     }
 
     /// Renders the error inside a page.
-    pub(crate) fn render_notice(&self) -> Markup {
+    pub(crate) fn render_notice(&self) -> Html {
         html! { p.notice.bad role="alert" { strong { (self.title) ". " } (Message(&self.message)) } }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::http::HeaderMap;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::service::{Interceptor, Routes};
@@ -161,7 +161,7 @@ impl SignedInUser {
     }
 
     /// Renders the hidden field that every POST form needs.
-    pub(crate) fn csrf_field(&self) -> Markup {
+    pub(crate) fn csrf_field(&self) -> Html {
         html! { input type="hidden" name=(CSRF_FIELD) value=(self.session.csrf); }
     }
 

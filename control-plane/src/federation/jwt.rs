@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn only_the_issuers_private_key_can_sign() {
         assert_eq!(check(&sign_token(2, &valid_claims())), Err(JwtError::Signature));
-        let public = EncodingKey::from_secret(key_pair(1).public_key().as_ref());
+        let public = EncodingKey::from_secret(key_pair(1).public_key().as_ref()).expect("a key");
         let hmac = jsonwebtoken::encode(&Header::default(), &valid_claims(), &public);
         assert_eq!(check(&hmac.expect("signed")), Err(JwtError::Algorithm));
         let [header, body] = [json!({ "alg": "none" }), valid_claims()]

@@ -11,8 +11,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, BasicNode, OptionalSend};
 use parking_lot::Mutex;
@@ -44,7 +44,8 @@ const COMMIT_NOTIFICATION_DELAY: Duration = Duration::from_millis(10);
 const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 
 type ReplicationClient = ReplicationServiceClient<Channel>;
-type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
+/// The outer `Result` is the transport's, and the inner one is the follower's answer.
+type AppendReply = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// The kind of traffic on a connection. Separate connections keep large messages from delaying
 /// urgent ones.
@@ -186,11 +187,10 @@ impl PeerRaftClient {
         &self,
         requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
         option: RPCOption,
-    ) -> Option<(AppendResult, bool)> {
+    ) -> Option<(AppendReply, bool)> {
         let mut request = requests.next().await?;
         loop {
-            let previous_id = request.prev_log_id;
-            let last_id = request.entries.last().map(|entry| entry.log_id).or(previous_id);
+            let last_id = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
 
             // A request without entries only announces the commit index, which a newer request
             // carries too. If one arrives before the reply, start over with that request.
@@ -207,8 +207,6 @@ impl PeerRaftClient {
             };
 
             // The node accepted everything if the last entry that it reports is the last one sent.
-            // The outer `Result` is the transport's, and the inner one is the follower's answer.
-            let reply = reply.map(|reply| reply.into_stream_result(previous_id, last_id));
             let is_fully_accepted =
                 matches!(&reply, Ok(Ok(last_accepted)) if *last_accepted == last_id);
             return Some((reply, is_fully_accepted));
@@ -228,10 +226,7 @@ impl PeerRaftClient {
         request: AppendEntriesRequest<Types>,
         requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
         option: &RPCOption,
-    ) -> ControlFlow<
-        Result<AppendEntriesResponse<Types>, RPCError<Types>>,
-        AppendEntriesRequest<Types>,
-    > {
+    ) -> ControlFlow<AppendReply, AppendEntriesRequest<Types>> {
         // Wait briefly for a next request, which carries the commit index too and makes this one
         // unnecessary. After a heartbeat, `requests` ends, so a heartbeat is not delayed.
         if let Ok(Some(next)) =
@@ -259,7 +254,7 @@ impl PeerRaftClient {
         &self,
         rpc: AppendEntriesRequest<Types>,
         option: &RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> AppendReply {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = rpc;
 
         // A request without entries has its own connection, so that large ones cannot delay it.
@@ -280,17 +275,18 @@ impl PeerRaftClient {
         };
 
         let reply = call_with_timeout(timeout, client.append(request)).await?;
+        let position = reply.position.map(wire::decode_log_id);
         match reply.outcome() {
-            Outcome::Success => Ok(AppendEntriesResponse::Success),
-            Outcome::PartialSuccess => {
-                let last_accepted = reply.last_accepted.map(wire::decode_log_id);
-                Ok(AppendEntriesResponse::PartialSuccess(last_accepted))
+            Outcome::Success => Ok(Ok(position)),
+            Outcome::Conflict => {
+                let log_id = position
+                    .ok_or_else(|| unreachable_error("the node's conflict names no entry"))?;
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
             }
-            Outcome::Conflict => Ok(AppendEntriesResponse::Conflict),
             Outcome::NewerVote => {
                 let vote =
                     wire::decode_vote(reply.vote).map_err(|e| unreachable_error(e.message()))?;
-                Ok(AppendEntriesResponse::HigherVote(vote))
+                Ok(Err(AppendError::HigherVote(vote)))
             }
             Outcome::Unspecified => Err(RPCError::Unreachable(unreachable_error(
                 "the node replied with an unknown outcome",
@@ -300,7 +296,7 @@ impl PeerRaftClient {
 
     async fn request_vote(
         &mut self,
-        VoteRequest { vote, last_log_id, leadership_transfer }: VoteRequest<Types>,
+        VoteRequest { vote, last_log_id, leadership_transfer_from }: VoteRequest<Types>,
         pre_vote: bool,
         option: &RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
@@ -309,7 +305,7 @@ impl PeerRaftClient {
             call: Some(self.call_header()),
             vote: Some(wire::encode_vote(&vote)),
             last: last_log_id.map(wire::encode_log_id),
-            leadership_transfer,
+            transfer_from: leadership_transfer_from.as_ref().map(wire::encode_vote),
             pre_vote,
         };
         let reply = call_with_timeout(option.hard_ttl(), client.elect(request)).await?;
@@ -412,7 +408,7 @@ impl RaftNetworkV2<Types> for PeerRaftClient {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> AppendReply {
         self.send_append_entries(rpc, &option).await
     }
 
@@ -420,7 +416,7 @@ impl RaftNetworkV2<Types> for PeerRaftClient {
         &'s mut self,
         requests: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendReply>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {

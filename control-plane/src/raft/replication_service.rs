@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
 use tokio::sync::watch;
 use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
@@ -131,17 +129,16 @@ impl ReplicationService for ReplicationHandler {
         let response = self.raft.append_entries(rpc).await.map_err(error_status)?;
 
         // On the wire, the response is an outcome with two optional details.
-        let (outcome, last_accepted, vote) = match response {
-            AppendEntriesResponse::Success => (Outcome::Success, None, None),
-            AppendEntriesResponse::PartialSuccess(last_accepted) => {
-                (Outcome::PartialSuccess, last_accepted, None)
+        let (outcome, position, vote) = match response {
+            Ok(last_accepted) => (Outcome::Success, last_accepted, None),
+            Err(AppendError::Conflict { log_id, hint: _ }) => {
+                (Outcome::Conflict, Some(log_id), None)
             }
-            AppendEntriesResponse::Conflict => (Outcome::Conflict, None, None),
-            AppendEntriesResponse::HigherVote(vote) => (Outcome::NewerVote, None, Some(vote)),
+            Err(AppendError::HigherVote(vote)) => (Outcome::NewerVote, None, Some(vote)),
         };
         Ok(Response::new(v1::AppendReply {
             outcome: outcome.into(),
-            last_accepted: last_accepted.map(wire::encode_log_id),
+            position: position.map(wire::encode_log_id),
             vote: vote.as_ref().map(wire::encode_vote),
         }))
     }
@@ -151,12 +148,14 @@ impl ReplicationService for ReplicationHandler {
         request: Request<v1::ElectRequest>,
     ) -> Result<Response<v1::ElectReply>, Status> {
         self.authorize_peer(&request, request.get_ref().call.as_ref())?;
-        let v1::ElectRequest { call: _, vote, last, leadership_transfer, pre_vote } =
+        let v1::ElectRequest { call: _, vote, last, transfer_from, pre_vote } =
             request.into_inner();
 
         let vote = wire::decode_vote(vote)?;
         let last_log_id = last.map(wire::decode_log_id);
-        let rpc = VoteRequest { vote, last_log_id, leadership_transfer };
+        let leadership_transfer_from =
+            transfer_from.map(|it| wire::decode_vote(Some(it))).transpose()?;
+        let rpc = VoteRequest { vote, last_log_id, leadership_transfer_from };
         let result =
             if pre_vote { self.raft.pre_vote(rpc).await } else { self.raft.vote(rpc).await };
         let reply = result.map_err(error_status)?;

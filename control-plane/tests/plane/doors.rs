@@ -143,7 +143,8 @@ async fn idle_tcp_connections_do_not_delay_other_clients() {
 async fn connect_anonymously(world: &World) -> TlsStream<TcpStream> {
     let ca = std::fs::read(&world.running.ca_file).expect("the CA");
     let verifier = peer::build_verifier(&ca, PeerRole::ControlPlane).expect("a CA");
-    let mut tls = rustls::ClientConfig::builder()
+    let mut tls = writ_node::peer::client_config_builder()
+        .expect("TLS")
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();

@@ -102,7 +102,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Response>, ResponsesError> {
 /// Returns the field separator: a semicolon or a tab if the first line has one, or else a comma.
 fn detect_separator(bytes: &[u8]) -> u8 {
     let first_line = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    [b';', b'\t'].into_iter().find(|byte| first_line.contains(byte)).unwrap_or(b',')
+    (*b";\t").into_iter().find(|byte| first_line.contains(byte)).unwrap_or(b',')
 }
 
 /// Returns a response's text as one line, without typographic quotes and em dashes.

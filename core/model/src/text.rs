@@ -1,5 +1,7 @@
 //! Formats numbers and untrusted text for people.
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
+
 /// Formats a number with thousands separators, such as `4,001`.
 #[must_use]
 pub fn format_thousands(number: u64) -> String {
@@ -13,9 +15,15 @@ pub fn format_thousands(number: u64) -> String {
 /// format or separator character other than the space.
 #[must_use]
 pub fn is_visible(character: char) -> bool {
-    // Combining marks are printable only after a letter.
-    matches!(character, ' '..='~')
-        || ['a', character].iter().collect::<String>().escape_debug().nth(1) == Some(character)
+    use GeneralCategoryGroup as G;
+
+    if character.is_ascii() {
+        return matches!(character, ' '..='~');
+    }
+    match character.general_category_group() {
+        G::Letter | G::Mark | G::Number | G::Punctuation | G::Symbol => true,
+        G::Separator | G::Other => false,
+    }
 }
 
 /// Returns true for a character that has no glyph or an empty one. A line feed and a tab count as visible.

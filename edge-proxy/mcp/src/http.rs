@@ -90,7 +90,7 @@ pub async fn serve(
 }
 
 async fn run_cleanup_loop(tools: &Tools) {
-    for round in 0_u64.. {
+    for round in 0..=u64::MAX {
         tools.evict_idle_and_expired();
         if round.is_multiple_of(CLEANUPS_PER_FILE_SWEEP) {
             let changes = Arc::clone(&tools.changes);

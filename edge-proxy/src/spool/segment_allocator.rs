@@ -80,7 +80,7 @@ impl SegmentAllocator {
             used.checked_add(self.segment_bytes).filter(|bytes| *bytes <= self.bytes_max)
         };
         self.used_bytes
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, more)
+            .try_update(Ordering::AcqRel, Ordering::Acquire, more)
             .map_err(|_| SpoolFull::Full { bytes_max: self.bytes_max })?;
         let index = spare.next_index;
         spare.next_index = index.saturating_add(1);

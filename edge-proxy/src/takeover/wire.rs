@@ -4,10 +4,11 @@
 
 use std::io;
 use std::io::{IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use rustix_net::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 use serde::Serialize;
@@ -21,8 +22,6 @@ pub const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 pub const DESCRIPTORS_MAX: usize = 250;
 /// The size of the length prefix, in bytes.
 const LENGTH_BYTES: usize = 4;
-/// The kernel's MSG_CTRUNC flag: more file descriptors were sent than the buffer holds.
-const MSG_CTRUNC_FLAG: u32 = 0x8;
 /// The size of one read, in bytes.
 const READ_BYTES: usize = 4 * 1024;
 
@@ -114,7 +113,7 @@ fn send_with_fds(
     bytes: &[u8],
     with: &[BorrowedFd<'_>],
 ) -> io::Result<usize> {
-    let mut space = [0; rustix_net::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !with.is_empty() && !control.push(SendAncillaryMessage::ScmRights(with)) {
         return Err(invalid_data_error("too many descriptors"));
@@ -128,7 +127,7 @@ fn receive_with_fds(
     descriptors: &mut Vec<OwnedFd>,
 ) -> io::Result<usize> {
     let mut bytes = [0; READ_BYTES];
-    let mut space = [0; rustix_net::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut parts = [IoSliceMut::new(&mut bytes)];
     let got = recvmsg(socket, &mut parts, &mut control, RecvFlags::CMSG_CLOEXEC)?;
@@ -137,7 +136,7 @@ fn receive_with_fds(
             descriptors.extend(came);
         }
     }
-    if got.flags.bits() & MSG_CTRUNC_FLAG != 0 || descriptors.len() > DESCRIPTORS_MAX {
+    if got.flags.contains(ReturnFlags::CTRUNC) || descriptors.len() > DESCRIPTORS_MAX {
         return Err(invalid_data_error("too many descriptors"));
     }
     into.extend_from_slice(bytes.get(..got.bytes).unwrap_or_default());

@@ -162,7 +162,8 @@ impl EncodeMetric for Histogram {
             };
             self.0.sum(|part| of(part).unwrap_or(0))
         };
-        let bounds = BUCKET_BOUNDS_US.iter().map(|bound| *bound as f64 / 1e6).chain([f64::MAX]);
+        let bounds =
+            BUCKET_BOUNDS_US.iter().map(|bound| *bound as f64 / 1e6).chain([f64::INFINITY]);
         let buckets: Vec<(f64, u64)> =
             bounds.enumerate().map(|(at, bound)| (bound, count(at))).collect();
         let all = buckets.iter().map(|(_, count)| count).sum();

@@ -52,7 +52,7 @@ impl TraceService for Collector {
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let refuse = |left: u64| left.checked_sub(1);
-        if self.0.refusals.fetch_update(Ordering::Relaxed, Ordering::Relaxed, refuse).is_ok() {
+        if self.0.refusals.try_update(Ordering::Relaxed, Ordering::Relaxed, refuse).is_ok() {
             return Err(Status::unavailable(SECRET));
         }
         let key = request.metadata().get("api-key").and_then(|key| key.to_str().ok());

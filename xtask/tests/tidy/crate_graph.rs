@@ -203,14 +203,21 @@ const IMPURE: &[&str] =
 fn metadata() -> Value {
     let run = |options: &[&str]| {
         let done = Command::new(env!("CARGO"))
-            .args(["metadata", "--format-version", "1", "--locked"])
+            .args([
+                "metadata",
+                "--format-version",
+                "1",
+                "--locked",
+                "--filter-platform",
+                "host-tuple",
+            ])
             .args(options)
             .current_dir(root())
             .output()
             .expect("cargo runs");
         done.status.success().then(|| serde_json::from_slice(&done.stdout).expect("JSON"))
     };
-    // A fresh machine has downloaded nothing for other platforms yet.
+    // A fresh machine has downloaded nothing yet.
     run(&["--offline"]).or_else(|| run(&[])).expect("cargo metadata")
 }
 

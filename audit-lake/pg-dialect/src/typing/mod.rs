@@ -538,9 +538,9 @@ impl ExprContext<'_> {
         let operand = has_operand.then(|| arguments.remove(0));
         let mut whens = Vec::new();
         let mut results = Vec::new();
-        for pair in arguments.chunks_exact(2) {
-            whens.push(pair[0].clone());
-            results.push(pair[1].clone());
+        for [when, result] in arguments.as_chunks().0 {
+            whens.push(when.clone());
+            results.push(result.clone());
         }
         results.extend(arguments.pop());
         results = self.coerce_to_common_type(results)?;

@@ -4,7 +4,6 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use rand::RngCore;
 use writ_audit::keys::{KEY_BYTES, PublicKey, SigningKey};
 use writ_node::atomic_file::{self, FileAccess, PendingFile};
 
@@ -60,7 +59,7 @@ fn create(path: &Path) -> Result<SigningKey, StoreError> {
         std::fs::create_dir_all(parent).map_err(file_error(parent))?;
     }
     let mut seed = [0_u8; KEY_BYTES];
-    rand::rng().fill_bytes(&mut seed);
+    rand::fill(&mut seed);
     let text = hex::encode(seed) + "\n";
     PendingFile::with_contents(
         atomic_file::directory_of(path),

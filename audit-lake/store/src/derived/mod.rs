@@ -519,7 +519,7 @@ fn write_batches(
     schema: SchemaRef,
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
 ) -> Result<DerivedFile, StoreError> {
-    let name = format!("{}-{}.parquet", table.name(), ulid::Ulid::new());
+    let name = format!("{}-{}.parquet", table.name(), ulid::Ulid::generate());
     let path = directory.join(&name);
     match data_files::write_batches(&path, schema, rows, parts) {
         Ok(WrittenFile { size_bytes, sha256, long_values, .. }) => {

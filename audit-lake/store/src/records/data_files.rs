@@ -310,7 +310,7 @@ pub fn records_per_read_batch(file: &DataFile) -> usize {
 /// Returns a new file name. Its random part keeps a retry from colliding with a file left by an
 /// interrupted commit.
 fn generate_file_name(first: u64, count: u64) -> String {
-    format!("{}-{count}-{}.parquet", name_prefix(first), ulid::Ulid::new())
+    format!("{}-{count}-{}.parquet", name_prefix(first), ulid::Ulid::generate())
 }
 
 /// Returns the start of the name of a file whose first record has this lake index. Names sort by it.

@@ -59,7 +59,9 @@ fn tls_config(stream: &StreamArgs) -> Result<ClientConfig> {
         Some(file) => read_certificates(file)?,
         None => rustls_native_certs::load_native_certs().certs,
     });
-    let builder = ClientConfig::builder().with_root_certificates(roots);
+    let builder = writ_node::peer::client_config_builder()
+        .map_err(|error| Failure::other(error.to_string()))?
+        .with_root_certificates(roots);
     let Some(own) = &stream.client_certificate else { return Ok(builder.with_no_client_auth()) };
     let key = PrivateKeyDer::from_pem_file(own)
         .map_err(|_| file_error(own, "no PEM private key found"))?;

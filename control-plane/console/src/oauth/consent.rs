@@ -4,7 +4,7 @@ use axum::extract::{Query, RawQuery};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use url::Url;
 use writ_model::DelegationAmounts;
@@ -115,7 +115,7 @@ fn environment_of_resource(resource: &str, endpoints: &[v1::McpEndpoint]) -> Opt
 }
 
 /// Says who receives the token. The client's name is its own claim, so this is what the user can check.
-fn render_token_recipient(redirect: &Url) -> Markup {
+fn render_token_recipient(redirect: &Url) -> Html {
     html! {
         @if is_loopback(redirect) { "A program on this computer" }
         @else if redirect.scheme() == "https" { "The web site " strong { (Untrusted(redirect.host_str().unwrap_or_default())) } }
@@ -195,7 +195,7 @@ fn render_consent_form(
     query: &str,
     default_agent: &str,
     agents: &[String],
-) -> Markup {
+) -> Html {
     let agent_choices = agents.iter().map(|agent| (agent.as_str(), agent.as_str()));
     let default_hours = "8";
     html! {

@@ -3,7 +3,7 @@
 use axum::extract::Query;
 use axum::response::Response;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_proto::v1;
 
@@ -77,7 +77,7 @@ pub(crate) async fn show_agents(
 }
 
 /// Renders the card that lists the newest of the active `delegations`.
-fn render_delegations(user: &SignedInUser, delegations: &[v1::Delegation]) -> Markup {
+fn render_delegations(user: &SignedInUser, delegations: &[v1::Delegation]) -> Html {
     let headings = ["Who", "Purpose", "Environment", "Budget used", "Ends", "Action"];
     let newest_delegations = delegations.iter().rev().take(PAGE_ROWS);
     let rows = html! {
@@ -106,7 +106,7 @@ fn render_delegations(user: &SignedInUser, delegations: &[v1::Delegation]) -> Ma
     }
 }
 
-fn render_delegation_row(delegation: &v1::Delegation, action: &Markup) -> Markup {
+fn render_delegation_row(delegation: &v1::Delegation, action: &Html) -> Html {
     html! {
         tr {
             td.name { (text::render_actor(&delegation.agent, &delegation.person)) }
@@ -125,7 +125,7 @@ fn render_delegation_row(delegation: &v1::Delegation, action: &Markup) -> Markup
 /// Renders one page of the SQL statements that AI agents have sent, from the lake (the audit log's
 /// server). Each row shows the agent's stated purpose, and who confirmed, approved or denied the
 /// statement.
-async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Markup> {
+async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Html> {
     let agent_filter = AuditFilter { kind: "agent".to_owned(), ..filter.clone() };
     let mut lake = user.lake_session().await?;
     let extra_columns = "purpose, rows";
@@ -175,7 +175,7 @@ async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> P
 }
 
 /// Renders the table row of an agent's statement, with its voters if `approvals` has its request.
-fn render_statement_row(statement: &LakeRow, approvals: &[LakeRow]) -> Markup {
+fn render_statement_row(statement: &LakeRow, approvals: &[LakeRow]) -> Html {
     let actor = text::render_actor(statement.text("actor_user"), statement.text("on_behalf_of"));
     let purpose = statement.text("purpose");
     let approval_id = statement.text("approval_id");

@@ -3,7 +3,7 @@
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_model::detection::{DetectionRule, RuleFile};
 use writ_model::text::format_thousands;
@@ -38,13 +38,13 @@ pub(super) fn describe_severity(severity: &str) -> (Tone, &'static str) {
     }
 }
 
-fn severity_badge(severity: &str) -> Markup {
+fn severity_badge(severity: &str) -> Html {
     let (tone, label) = describe_severity(severity);
     badge(tone, label)
 }
 
 /// Renders a view. `problem` is the reason why no rule runs, or empty.
-fn render_view(path: &str, problem: &str, content: &Markup) -> Page {
+fn render_view(path: &str, problem: &str, content: &Html) -> Page {
     let tabs = VIEWS.map(|(tab, label)| (label.to_owned(), tab.to_owned(), tab == path));
     let content = html! {
         @if !problem.is_empty() { p.notice.warning { "No rule runs, because " (Message(problem)) "." } }
@@ -114,7 +114,7 @@ impl ListQuery {
     }
 
     /// Renders the text for an empty list of closed alerts, or of open ones.
-    fn render_empty_list(is_closed: bool) -> Markup {
+    fn render_empty_list(is_closed: bool) -> Html {
         if is_closed {
             view::empty_state(
                 "No alert has been closed",
@@ -146,7 +146,7 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
 }
 
 /// Renders the table row of a detection rule, with the result of its latest run.
-fn render_rule_row(detection: &v1::Detection) -> Markup {
+fn render_rule_row(detection: &v1::Detection) -> Html {
     const PROBLEM_CHARS_MAX: usize = 300;
 
     // A rule that cannot be parsed is listed by its name, without a severity and an interval.
@@ -202,7 +202,7 @@ fn severity_rank(alert: &v1::Alert) -> u8 {
 }
 
 /// Renders the table row of an alert. The last cell says when it was last seen or closed.
-fn render_alert_row(alert: &v1::Alert) -> Markup {
+fn render_alert_row(alert: &v1::Alert) -> Html {
     let is_open = alert.closed_by.is_empty();
     html! {
         tr {
@@ -279,7 +279,7 @@ pub(crate) async fn show_alert(
     Ok(Page::new(format!("Alert {number}"), content))
 }
 
-async fn render_records(alert: &v1::Alert, user: &SignedInUser) -> PageResult<Markup> {
+async fn render_records(alert: &v1::Alert, user: &SignedInUser) -> PageResult<Html> {
     let indexes = &alert.records;
     let Some(first) = indexes.first() else { return Ok(html! {}) };
     let list: Vec<String> = indexes.iter().map(ToString::to_string).collect();
@@ -300,7 +300,7 @@ async fn render_records(alert: &v1::Alert, user: &SignedInUser) -> PageResult<Ma
     })
 }
 
-fn render_record(row: &LakeRow) -> Markup {
+fn render_record(row: &LakeRow) -> Html {
     let is_statement = row.text("kind") == "intent";
     html! {
         tr {
@@ -320,7 +320,7 @@ fn render_record(row: &LakeRow) -> Markup {
 /// Renders the card below a security alert. For an open alert, it has the form that closes it, and
 /// an administrator's buttons that act on its subject. For a closed alert, it says who closed it
 /// and why.
-async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Markup {
+async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Html {
     let is_closed = !alert.closed_by.is_empty();
     if is_closed {
         return html! {
@@ -372,7 +372,7 @@ async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Markup {
 }
 
 /// Renders the buttons that end the alert's live sessions on `edges`, and disable its subject.
-fn render_admin_actions(alert: &v1::Alert, edges: &[v1::EdgeSessions]) -> Markup {
+fn render_admin_actions(alert: &v1::Alert, edges: &[v1::EdgeSessions]) -> Html {
     let number = alert.number.to_string();
     let dialog_url = |path: &str, id: &str| query_url(path, &[("id", id), ("alert", &number)]);
     let live_sessions = edges

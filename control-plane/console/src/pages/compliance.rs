@@ -9,7 +9,7 @@ use axum::extract::Query;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_evidence::checks::{CHECKS, TestKind};
 use writ_evidence::evidence::TestStatus;
@@ -186,7 +186,7 @@ pub(crate) async fn show_compliance(
 }
 
 /// Renders the form that changes the period and the thresholds of the tests.
-fn render_options_form(options: &PackOptions) -> Markup {
+fn render_options_form(options: &PackOptions) -> Html {
     let number_input =
         |label: &str, name: &str, value: u32| input(label, "number", name, &value.to_string());
     html! {
@@ -204,7 +204,7 @@ fn render_options_form(options: &PackOptions) -> Markup {
 }
 
 /// Renders the placeholder for the results of an export that is still running.
-fn render_progress() -> Markup {
+fn render_progress() -> Html {
     html! {
         .card.empty {
             p { strong { "Testing the controls…" } }
@@ -214,7 +214,7 @@ fn render_progress() -> Markup {
     }
 }
 
-fn render_export_failure(problem: &str, rerun_form: &Markup) -> Markup {
+fn render_export_failure(problem: &str, rerun_form: &Html) -> Html {
     html! {
         .card.stack {
             p.notice.bad role="alert" { strong { "The tests could not run. " } (Message(problem)) }
@@ -238,11 +238,11 @@ pub(crate) async fn restart_export(
 
 /// Renders the overall result of `pack`, the doubts about its records, and the download button.
 fn render_conclusion(
-    csrf_field: &Markup,
+    csrf_field: &Html,
     export: &EvidenceExport,
     pack: &EvidencePack,
-    rerun_form: &Markup,
-) -> Markup {
+    rerun_form: &Html,
+) -> Html {
     // The first sentence of the conclusion is its verdict.
     let conclusion = pack.summary.conclusion.as_str();
     let (verdict, reason) = conclusion.split_once(". ").unwrap_or((conclusion, ""));
@@ -309,7 +309,7 @@ pub fn control_status_from_tests(tests: &[Option<&TestOutcome>]) -> (Tone, &'sta
     }
 }
 
-fn render_controls(framework: Framework, pack: &EvidencePack) -> Markup {
+fn render_controls(framework: Framework, pack: &EvidencePack) -> Html {
     let catalog = framework.controls();
     let elsewhere = html! {
         @for it in &catalog.not_shown { tr { th scope="row" { (it.id) } td.wide { (it.reason) } td.wide { (it.other_system) } } }
@@ -323,7 +323,7 @@ fn render_controls(framework: Framework, pack: &EvidencePack) -> Markup {
     }
 }
 
-fn render_control(control: &Control, pack: &EvidencePack) -> Markup {
+fn render_control(control: &Control, pack: &EvidencePack) -> Html {
     let tests: Vec<_> =
         control.tests.iter().map(|id| pack.results.tests.iter().find(|it| it.id == *id)).collect();
     let (tone, state) = control_status_from_tests(&tests);
@@ -338,7 +338,7 @@ fn render_control(control: &Control, pack: &EvidencePack) -> Markup {
 }
 
 /// Renders the table row of the test `id`. `outcome` is `None` if the pack has no result for it.
-fn render_test_result_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
+fn render_test_result_row(id: &str, outcome: Option<&TestOutcome>) -> Html {
     let check = CHECKS.iter().find(|check| check.id == id);
     let title = check.map_or(id, |check| check.title);
     let Some(test) = outcome else {
@@ -382,7 +382,7 @@ fn render_test_result_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
 }
 
 /// Renders the first items that `test` has found, and the number of further ones.
-fn render_findings(test: &TestOutcome) -> Markup {
+fn render_findings(test: &TestOutcome) -> Html {
     const OBJECT_CHARS_MAX: usize = 120;
 
     let omitted = test.items.len().saturating_sub(test.details.len());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_model::database_reference;
 use writ_proto::v1::{self, command::Command};
@@ -77,7 +77,7 @@ fn database_filter(reference: &str, from: String) -> AuditFilter {
     AuditFilter { environment, database, from, ..AuditFilter::default() }
 }
 
-fn heading() -> Markup {
+fn heading() -> Html {
     view::heading(
         "Data",
         "The columns that Writ has examined, and who read the sensitive ones in the last 30 days.",
@@ -176,7 +176,7 @@ fn search_columns<'a>(
 }
 
 /// Renders a tab for each list, with the number of `matching_columns` that are in it.
-fn render_list_tabs(query: &DataQuery, matching_columns: &[&v1::ColumnClassification]) -> Markup {
+fn render_list_tabs(query: &DataQuery, matching_columns: &[&v1::ColumnClassification]) -> Html {
     let tabs = LISTS.map(|(list, label)| {
         let count = matching_columns.iter().filter(|column| list_of(column) == list).count();
         let is_current = list == query.list;
@@ -192,7 +192,7 @@ async fn render_column_form(
     query: &DataQuery,
     listed_columns: &[&v1::ColumnClassification],
     all_columns: &[v1::ColumnClassification],
-) -> PageResult<Markup> {
+) -> PageResult<Html> {
     let (shown_columns, page_links) =
         view::paginate(listed_columns, query.page, |page| query.url(&query.list, page));
     let current_url = query.url(&query.list, &query.page.to_string());
@@ -243,7 +243,7 @@ async fn render_column_table(
     query: &DataQuery,
     columns: &[&v1::ColumnClassification],
     may_tag: bool,
-) -> PageResult<Markup> {
+) -> PageResult<Html> {
     let filter = database_filter(&query.database, period_start(user.now()));
     let mut headings = vec!["Column", "Holds", "Classified"];
     let mut read_counts = Vec::new();
@@ -295,7 +295,7 @@ fn find_read_counts<'r>(
     })
 }
 
-fn render_tag_controls(columns: &[v1::ColumnClassification]) -> Markup {
+fn render_tag_controls(columns: &[v1::ColumnClassification]) -> Html {
     let known = columns.iter().filter(|it| list_of(it).is_empty()).map(|it| it.tag.as_str());
     let tags: BTreeSet<&str> = known.chain(COMMON_TAGS).collect();
     html! {
@@ -390,7 +390,7 @@ fn column_change(
 
 /// Asks whether a tag is misspelled. The form repeats the other `fields`, which include the CSRF token.
 fn render_tag_suggestion(fields: &FormFields, tag: &str, suggestion: &str) -> Page {
-    let choice = |tag: &str, button: Markup| {
+    let choice = |tag: &str, button: Html| {
         html! { form method="post" action="/data" {
             @for (name, value) in fields { input type="hidden" name=(name) value=(if name == "tag" { tag } else { value }); }
             (button)
@@ -457,7 +457,7 @@ async fn submit_tag_changes(
     Ok(())
 }
 
-fn render_untrusted_columns(untrusted: &[String]) -> Markup {
+fn render_untrusted_columns(untrusted: &[String]) -> Html {
     html! {
         section.card {
             h2 { (pluralize(untrusted.len() as u64, "column")) " with untrusted text" }
@@ -475,7 +475,7 @@ fn render_column_row(
     reads: Option<Option<&LakeRow>>,
     filter: &AuditFilter,
     may_tag: bool,
-) -> Markup {
+) -> Html {
     const REASON_CHARS_MAX: usize = 100;
 
     let column_filter = AuditFilter {
@@ -528,7 +528,7 @@ fn render_column_row(
     }
 }
 
-fn render_qualified_column(filter: &AuditFilter) -> Markup {
+fn render_qualified_column(filter: &AuditFilter) -> Html {
     html! { code { @if filter.schema != "public" { (Untrusted(&filter.schema)) "." } (Untrusted(&filter.table)) "." (Untrusted(&filter.column)) } }
 }
 
@@ -601,7 +601,7 @@ pub(crate) async fn show_column_readers(
 }
 
 /// Renders how often one principal has read the column in `filter`.
-fn render_reader_row(reader: &LakeRow, filter: &AuditFilter) -> Markup {
+fn render_reader_row(reader: &LakeRow, filter: &AuditFilter) -> Html {
     let actor = reader.text("actor_user");
     let reader_filter = AuditFilter { actor: actor.to_owned(), ..filter.clone() };
     html! {

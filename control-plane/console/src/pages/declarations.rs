@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::Query;
 use axum::response::Response;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_model::config::{PolicyFile, policy_digest};
 use writ_policy::declarations::{Declaration, Declarations, read_declarations, with_declarations};
@@ -101,7 +101,7 @@ pub(crate) async fn show_declarations(
     Ok(Page::new("Declared access", content))
 }
 
-fn render_declarations(declarations: &Declarations) -> Markup {
+fn render_declarations(declarations: &Declarations) -> Html {
     let rows = html! {
         @for (subject, declaration) in declarations {
             tr {
@@ -125,7 +125,7 @@ fn render_declarations(declarations: &Declarations) -> Markup {
     }
 }
 
-fn render_form(form: &DeclarationForm, exists: bool, csrf_field: &Markup) -> Markup {
+fn render_form(form: &DeclarationForm, exists: bool, csrf_field: &Html) -> Html {
     html! {
         section.card {
             h2 { @if exists { "Change a declaration" } @else { "Declare access" } }

@@ -1,7 +1,7 @@
 //! The two searches in the disclosure index. Both are POST requests, so a value is never part of an address.
 
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_audit::questions::period_condition;
 use writ_lake_client::disclosures::{
@@ -34,7 +34,7 @@ pub(crate) struct SearchForm {
     reason: String,
 }
 
-fn render_page(form: &SearchForm, user: &SignedInUser, path: &str, results: &Markup) -> Page {
+fn render_page(form: &SearchForm, user: &SignedInUser, path: &str, results: &Html) -> Page {
     let tabs = QUESTIONS.map(|(tab, label)| (label.to_owned(), tab.to_owned(), tab == path));
     let content = html! {
         (view::heading("Disclosures", "Whose data was seen unmasked, and by whom."))
@@ -56,7 +56,7 @@ fn render_page(form: &SearchForm, user: &SignedInUser, path: &str, results: &Mar
     Page::new("Disclosures", content)
 }
 
-fn render_introduction() -> Markup {
+fn render_introduction() -> Html {
     html! { p.hint { "Only auditors can search. Each search is logged with your name and your reason, but without the values." } }
 }
 
@@ -89,7 +89,7 @@ fn render_outcome(
     form: &SearchForm,
     user: &SignedInUser,
     path: &str,
-    results: PageResult<Markup>,
+    results: PageResult<Html>,
 ) -> Page {
     match results {
         Ok(results) => render_page(form, user, path, &results),
@@ -115,7 +115,7 @@ async fn start_search(
 
 /// Searches the audit log for the SQL statements whose results contained one of the sensitive
 /// values in the form. Renders those that certainly did, and those that may have.
-async fn render_disclosed(form: &SearchForm, user: &SignedInUser) -> PageResult<Markup> {
+async fn render_disclosed(form: &SearchForm, user: &SignedInUser) -> PageResult<Html> {
     // The lake (the audit log's server) indexes returned values by their digests. The control plane
     // computes the digests for each environment, and records the search itself.
     let lines = form.values.lines().map(str::trim);
@@ -155,7 +155,7 @@ async fn render_disclosed(form: &SearchForm, user: &SignedInUser) -> PageResult<
 }
 
 /// Finds and renders the sensitive data that the form's principal has seen unmasked.
-async fn render_exposure(form: &SearchForm, user: &SignedInUser) -> PageResult<Markup> {
+async fn render_exposure(form: &SearchForm, user: &SignedInUser) -> PageResult<Html> {
     // A name without a prefix, such as `agent:`, is the name of a user.
     let principal = match form.principal.trim() {
         "" => return Err(PageError::invalid("Enter a name, such as `dana` or `agent:copilot`.")),
@@ -222,7 +222,7 @@ async fn render_exposure(form: &SearchForm, user: &SignedInUser) -> PageResult<M
     })
 }
 
-fn render_caveats(caveats: &[String], settings: Option<v1::DisclosureSettings>) -> Markup {
+fn render_caveats(caveats: &[String], settings: Option<v1::DisclosureSettings>) -> Html {
     let v1::DisclosureSettings { tags, services } = settings.unwrap_or_default();
     html! {
         @for caveat in caveats { p.notice.warning { (caveat) } }
@@ -230,7 +230,7 @@ fn render_caveats(caveats: &[String], settings: Option<v1::DisclosureSettings>) 
     }
 }
 
-fn render_statements(name: &str, list: &StatementList) -> Markup {
+fn render_statements(name: &str, list: &StatementList) -> Html {
     let rows = html! { @for it in &list.statements { (render_statement(it)) } };
     html! {
         @if !list.statements.is_empty() { (view::table(name, &["Time", "Who", "Statement", "Access", "#Values"], &rows)) }
@@ -240,7 +240,7 @@ fn render_statements(name: &str, list: &StatementList) -> Markup {
     }
 }
 
-fn render_statement(it: &DisclosingStatement) -> Markup {
+fn render_statement(it: &DisclosingStatement) -> Html {
     html! {
         tr {
             td { (time::render_time(it.time_micros)) }

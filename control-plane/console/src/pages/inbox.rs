@@ -8,7 +8,7 @@ use axum::Extension;
 use axum::extract::Query;
 use axum::response::sse::{Event, Sse};
 use futures::StreamExt;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_proto::v1;
 
@@ -81,7 +81,7 @@ fn kind_of(approval: &v1::Approval) -> RequestKind {
 }
 
 /// Renders the icon of a request's kind. It is red while a dangerous request is pending.
-pub(super) fn render_kind_icon(approval: &v1::Approval) -> Markup {
+pub(super) fn render_kind_icon(approval: &v1::Approval) -> Html {
     let RequestKind { label, icon, .. } = kind_of(approval);
     let is_dangerous = approval.status() == v1::ApprovalStatus::Pending
         && (!approval.danger.is_empty() || approval.awaits_review());
@@ -121,7 +121,7 @@ impl InboxQuery {
         })
     }
 
-    fn render_form(&self, view: InboxView, approvals: &[v1::Approval]) -> Markup {
+    fn render_form(&self, view: InboxView, approvals: &[v1::Approval]) -> Html {
         let requests = approvals.iter().filter_map(|it| it.request.as_ref());
         let environments: BTreeSet<&str> = requests
             .filter(|it| it.access.is_none() && it.config.is_none())
@@ -152,7 +152,7 @@ pub(super) fn is_own_request(approval: &v1::Approval, user: &SignedInUser) -> bo
 }
 
 /// Renders a request's status.
-pub(super) fn status_badge(approval: &v1::Approval) -> Markup {
+pub(super) fn status_badge(approval: &v1::Approval) -> Html {
     let name = approval.status().as_str_name().trim_start_matches("APPROVAL_STATUS_");
     view::status_badge(approval.deployment_status().unwrap_or(&name.to_lowercase()))
 }
@@ -188,7 +188,7 @@ impl InboxView {
         }
     }
 
-    fn render_empty_state(self) -> Markup {
+    fn render_empty_state(self) -> Html {
         match self {
             Self::Waiting => view::empty_state(
                 "Nothing is waiting for you",
@@ -239,7 +239,7 @@ pub(super) fn render_heading(
     approvals: &[v1::Approval],
     reviews: &OpenReviews,
     view: Option<InboxView>,
-) -> Markup {
+) -> Html {
     let tabs = InboxView::ALL.map(|tab| {
         let pending = approvals.iter().filter(|it| it.status() == v1::ApprovalStatus::Pending);
         let label = tab.slug_and_label().1;
@@ -263,7 +263,7 @@ pub(super) async fn render_page(
     approvals: &[v1::Approval],
     query: &InboxQuery,
     view: InboxView,
-    open_request: Option<(&str, &Markup)>,
+    open_request: Option<(&str, &Html)>,
 ) -> Page {
     let rows: Vec<&v1::Approval> = approvals
         .iter()
@@ -305,7 +305,7 @@ fn render_request_list(
     view: InboxView,
     open_id: Option<&str>,
     now: i64,
-) -> Markup {
+) -> Html {
     // A queue grows at its end, so a new request moves no other. A history starts with the newest.
     let is_queue = matches!(view, InboxView::Waiting | InboxView::Others);
     if !is_queue {
@@ -330,7 +330,7 @@ fn render_request_list(
 }
 
 /// Renders the note that explains why a list is empty or incomplete, if it is.
-fn render_list_note(query: &InboxQuery, view: InboxView, total: usize, shown_max: usize) -> Markup {
+fn render_list_note(query: &InboxQuery, view: InboxView, total: usize, shown_max: usize) -> Html {
     html! {
         @if total == 0 && query.is_filtering() {
             @let advice = "The filters may hide requests that wait for you.";
@@ -355,7 +355,7 @@ fn without_leading_comment(sql: &str) -> &str {
 
 /// Renders one request in a list, as a link to `url`. `open` is the id of the request that is shown
 /// beside the list.
-fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, now: i64) -> Markup {
+fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, now: i64) -> Html {
     let request = approval.request.clone().unwrap_or_default();
     let is_open = open == Some(approval.id.as_str());
 
@@ -381,7 +381,7 @@ fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, n
 }
 
 /// Renders the line of a list entry with the request's state, database and time.
-fn render_row_status(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Markup {
+fn render_row_status(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Html {
     let is_pending = approval.status() == v1::ApprovalStatus::Pending;
     html! {
         span.meta {
@@ -403,7 +403,7 @@ fn render_row_status(approval: &v1::Approval, request: &v1::ApprovalRequest, now
 }
 
 /// Renders the last vote on a request that is no longer pending, if there is one.
-fn render_deciding_vote(approval: &v1::Approval) -> Markup {
+fn render_deciding_vote(approval: &v1::Approval) -> Html {
     let is_pending = approval.status() == v1::ApprovalStatus::Pending;
     let deciding_vote = if is_pending { None } else { approval.votes.last() };
     html! {

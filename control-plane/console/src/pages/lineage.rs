@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::extract::Query;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_audit::lineage::{
     ARROWS_MAX, Arrow, LATEST_FLOWS_SQL, Lineage, LineageNode, describe_kind,
@@ -116,13 +116,13 @@ fn build_graph(column: &LineageNode, lineage: &Lineage<'_, LakeRow>) -> LayeredG
     graph
 }
 
-fn render_node(node: &LineageNode) -> Markup {
+fn render_node(node: &LineageNode) -> Html {
     html! {
         @if node.is_job { (Untrusted(&node.name)) } @else { a href=(lineage_url(&node.place, &node.name)) { code { (Untrusted(&node.name)) } } }
     }
 }
 
-fn render_arrows(lineage: &Lineage<'_, LakeRow>, statements: &[LakeRow]) -> Markup {
+fn render_arrows(lineage: &Lineage<'_, LakeRow>, statements: &[LakeRow]) -> Html {
     let rows = html! {
         @for (index, (_, Arrow { source, target, row })) in lineage.upstream.iter().chain(&lineage.downstream).enumerate() {
             tr {

@@ -3,7 +3,7 @@
 use axum::extract::Query;
 use axum::response::Response;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_proto::v1;
 
@@ -53,7 +53,7 @@ impl OpenReviews {
     }
 
     /// Renders a link to the items that wait for the user.
-    pub(super) fn render_notice(&self) -> Markup {
+    pub(super) fn render_notice(&self) -> Html {
         html! { @if self.waiting > 0 {
             p.notice.info { "An access review is open. " a href=(PATH) { "Review " (pluralize(self.waiting as u64, "membership")) } "." }
         } }
@@ -105,7 +105,7 @@ pub(crate) async fn show_reviews(
 }
 
 /// Renders the card with the memberships that wait for the user's decision.
-fn render_review_queue(page: &ReviewsPage<'_>, mut waiting_items: Vec<&v1::ReviewItem>) -> Markup {
+fn render_review_queue(page: &ReviewsPage<'_>, mut waiting_items: Vec<&v1::ReviewItem>) -> Html {
     // In the user's queue, the memberships that may be unnecessary come first.
     waiting_items.sort_by_key(|item| match item.need.as_str() {
         "unused" => 0,
@@ -139,7 +139,7 @@ fn render_other_memberships(
     page: &ReviewsPage<'_>,
     mut other_items: Vec<&v1::ReviewItem>,
     page_number: usize,
-) -> Markup {
+) -> Html {
     // The open ones come first.
     other_items.sort_by_key(|item| !item.is_open());
     let (others_shown, page_links) =
@@ -161,7 +161,7 @@ struct ReviewsPage<'a> {
 }
 
 impl ReviewsPage<'_> {
-    fn render_schedule(&self, reply: &v1::ListReviewsReply) -> Markup {
+    fn render_schedule(&self, reply: &v1::ListReviewsReply) -> Html {
         let may_start =
             self.user.is_in_any_group(ADMINS) && !reply.items.iter().any(v1::ReviewItem::is_open);
         html! {
@@ -178,7 +178,7 @@ impl ReviewsPage<'_> {
     }
 
     /// Renders a table, and a form around it if the user can decide on any row.
-    fn render_items(&self, name: &str, items: &[&v1::ReviewItem]) -> Markup {
+    fn render_items(&self, name: &str, items: &[&v1::ReviewItem]) -> Html {
         let rows = html! { @for item in items { (self.render_row(item)) } };
         let table = view::table(name, &["Member", "Group", "Last needed", "State"], &rows);
         if !items.iter().any(|item| Self::may_decide(item)) {
@@ -207,7 +207,7 @@ impl ReviewsPage<'_> {
     }
 
     /// Renders one membership, with a check box if the user can decide on it.
-    fn render_row(&self, item: &v1::ReviewItem) -> Markup {
+    fn render_row(&self, item: &v1::ReviewItem) -> Html {
         html! {
             tr {
                 th scope="row" {
@@ -235,7 +235,7 @@ impl ReviewsPage<'_> {
         }
     }
 
-    fn render_status(&self, item: &v1::ReviewItem) -> Markup {
+    fn render_status(&self, item: &v1::ReviewItem) -> Html {
         let due = html! {
             @if item.is_overdue(self.user.now()) { (badge(Tone::Bad, "Overdue")) " " }
             span { "Due " (format_date(item.due_at_micros)) }
@@ -257,7 +257,7 @@ impl ReviewsPage<'_> {
     }
 }
 
-fn render_need(item: &v1::ReviewItem) -> Markup {
+fn render_need(item: &v1::ReviewItem) -> Html {
     html! {
         @match item.need.as_str() {
             "needed" => (time::render_time(item.need_at_micros)),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Extension;
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_engines::TemplateSyntax;
 use writ_model::digest::DigestBuilder;
 use writ_model::text::format_thousands;
@@ -139,7 +139,7 @@ fn render_rule_table(
     usage: &BTreeMap<&str, RuleUsage>,
     since: &str,
     reads_all_records: bool,
-) -> Markup {
+) -> Html {
     // Hold rules come first, then the other rules that are counted, each with the most hits first.
     let unused = RuleUsage::default();
     let usage_of = |rule: &v1::Rule| usage.get(rule.id.as_str()).unwrap_or(&unused);
@@ -191,7 +191,7 @@ fn usage_by_rule<'r>(
 }
 
 /// Renders the file of a suggested template, for a statement that was approved `runs` times.
-fn render_suggestion(runs: usize, template: &str) -> Markup {
+fn render_suggestion(runs: usize, template: &str) -> Html {
     html! {
         section.card.suggestion {
             h2 {
@@ -208,7 +208,7 @@ fn render_suggestion(runs: usize, template: &str) -> Markup {
 
 /// Renders a rule with its use since the time `since`. `is_complete` is false if the user may read
 /// only some records, so that a rule may have hits elsewhere.
-fn render_rule_row(rule: &v1::Rule, usage: &RuleUsage, since: &str, is_complete: bool) -> Markup {
+fn render_rule_row(rule: &v1::Rule, usage: &RuleUsage, since: &str, is_complete: bool) -> Html {
     let effect = match rule.effect.as_str() {
         "hold" => "Holds",
         "forbid" => "Forbids",
@@ -245,7 +245,7 @@ fn render_rule_row(rule: &v1::Rule, usage: &RuleUsage, since: &str, is_complete:
 
 /// Renders the first finding that applies to a rule's use. `is_complete` is false if the user may
 /// read only some records.
-fn render_rule_finding(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) -> Markup {
+fn render_rule_finding(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) -> Html {
     let decided = usage.approved + usage.denied;
     let is_decided_hastily =
         usage.median_wait().is_none_or(|wait| wait < PLAUSIBLE_REVIEW_TIME_MIN);
@@ -266,7 +266,7 @@ fn render_rule_finding(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) ->
 }
 
 /// Renders the approved templates that have not ended.
-fn render_templates(approvals: &[v1::Approval]) -> Markup {
+fn render_templates(approvals: &[v1::Approval]) -> Html {
     // A template is in force for as long as its approval request is granted.
     let mut templates = Vec::new();
     for approval in approvals {

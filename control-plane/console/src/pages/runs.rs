@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::Path;
 use axum::response::Response;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_proto::v1;
 
 use super::lineage::lineage_url;
@@ -26,7 +26,7 @@ fn run_url(id: &str) -> String {
     format!("/agents/runs/{id}")
 }
 
-fn render_status(run: &LakeRow, active: &[v1::Delegation]) -> Markup {
+fn render_status(run: &LakeRow, active: &[v1::Delegation]) -> Html {
     match run.text("status") {
         "succeeded" => badge(Tone::Good, "Succeeded"),
         "failed" => badge(Tone::Bad, "Failed"),
@@ -37,7 +37,7 @@ fn render_status(run: &LakeRow, active: &[v1::Delegation]) -> Markup {
 }
 
 /// Renders the button that stops a run or an agent's delegation, if `user` may do that.
-pub(super) fn render_stop_button(user: &SignedInUser, run: &v1::Delegation) -> Markup {
+pub(super) fn render_stop_button(user: &SignedInUser, run: &v1::Delegation) -> Html {
     html! {
         @if run.person == user.principal.id || user.is_in_any_group(ADMINS) {
             form method="post" action="/agents/stop" {
@@ -55,11 +55,7 @@ fn recent_runs_sql(job: &str) -> String {
 }
 
 /// Renders the `active` runs, and then the latest others. Unless `job` is empty, only its runs are shown.
-pub(super) async fn render_runs(
-    user: &SignedInUser,
-    active: &[v1::Delegation],
-    job: &str,
-) -> Markup {
+pub(super) async fn render_runs(user: &SignedInUser, active: &[v1::Delegation], job: &str) -> Html {
     // A run must be stoppable while the lake is down. The card with the statements reports that failure.
     let recent = async { user.lake_session().await?.query_rows(recent_runs_sql(job)).await };
     let mut earlier = recent.await.unwrap_or_default();
@@ -191,7 +187,7 @@ fn database_of(row: &LakeRow) -> String {
     format!("{}/{}", row.text("environment"), row.text("database"))
 }
 
-fn render_uses(title: &str, operation: &str, uses: &[LakeRow]) -> Markup {
+fn render_uses(title: &str, operation: &str, uses: &[LakeRow]) -> Html {
     let uses: Vec<&LakeRow> =
         uses.iter().filter(|row| row.text("operation") == operation).collect();
     let is_same_table = |a: &&LakeRow, b: &&LakeRow| {
@@ -228,7 +224,7 @@ fn render_uses(title: &str, operation: &str, uses: &[LakeRow]) -> Markup {
 
 /// Renders the columns that the run's program may have filled with what it has read, and the form that confirms them.
 /// Only a user who may confirm them has a `csrf_field`.
-fn render_program_flows(run: &LakeRow, flows: &[LakeRow], csrf_field: Option<&Markup>) -> Markup {
+fn render_program_flows(run: &LakeRow, flows: &[LakeRow], csrf_field: Option<&Html>) -> Html {
     let (derived, possible): (Vec<&LakeRow>, Vec<&LakeRow>) =
         flows.iter().partition(|row| row.text("kind") == "may_derive");
     let databases: BTreeSet<String> = derived.iter().copied().map(database_of).collect();
@@ -265,7 +261,7 @@ fn render_program_flows(run: &LakeRow, flows: &[LakeRow], csrf_field: Option<&Ma
     }
 }
 
-fn render_approvals(approvals: &[LakeRow]) -> Markup {
+fn render_approvals(approvals: &[LakeRow]) -> Html {
     let rows = html! {
         @for approval in approvals {
             tr {

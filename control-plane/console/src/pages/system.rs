@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use writ_model::text::format_thousands;
 use writ_proto::v1;
@@ -93,7 +93,7 @@ pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
 }
 
 /// Renders a section. If its content could not be loaded, the section shows the error instead.
-fn render_section(title: &str, content: PageResult<Markup>) -> Markup {
+fn render_section(title: &str, content: PageResult<Html>) -> Html {
     let content = content.unwrap_or_else(|error| error.render_notice());
     html! { section.card { h2 { (title) } (content) } }
 }
@@ -104,7 +104,7 @@ pub(crate) async fn restart_checks(Extension(user): CurrentUser) -> Response {
 }
 
 /// Renders the results of `writ doctor`, with the problems first.
-fn render_checks(csrf_field: &Markup, run: &DoctorRun) -> Markup {
+fn render_checks(csrf_field: &Html, run: &DoctorRun) -> Html {
     let results = match run.findings.get() {
         None => html! { p { span.spinner {} "Checking…" } },
         Some(Err(error)) => html! {
@@ -131,7 +131,7 @@ fn render_checks(csrf_field: &Markup, run: &DoctorRun) -> Markup {
 }
 
 /// Renders the failures, then the warnings, and then a folded list of the checks that passed.
-fn render_findings(findings: &[Finding]) -> Markup {
+fn render_findings(findings: &[Finding]) -> Html {
     let passed_count = findings.iter().filter(|finding| finding.status == "ok").count();
     html! {
         ul.rows.attention {
@@ -148,7 +148,7 @@ fn render_findings(findings: &[Finding]) -> Markup {
 }
 
 /// Renders the findings that have `status`, each with `status_badge`.
-fn render_finding_rows(findings: &[Finding], status: &str, status_badge: &Markup) -> Markup {
+fn render_finding_rows(findings: &[Finding], status: &str, status_badge: &Html) -> Html {
     html! {
         @for finding in findings.iter().filter(|finding| finding.status == status) {
             li {
@@ -163,7 +163,7 @@ fn render_finding_rows(findings: &[Finding], status: &str, status_badge: &Markup
     }
 }
 
-fn render_databases(config: &v1::ListEnvironmentsReply, fleet: &v1::ListEdgesReply) -> Markup {
+fn render_databases(config: &v1::ListEnvironmentsReply, fleet: &v1::ListEdgesReply) -> Html {
     if config.databases.is_empty() {
         return view::empty_state(
             "No databases yet",
@@ -197,7 +197,7 @@ pub(super) fn node_health(node: &v1::EdgeStatus, epoch: u64) -> (Tone, &'static 
 }
 
 /// Renders the table of the edges or of the lakes, depending on `kind`.
-fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
+fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Html {
     // The list of edges also contains the lakes.
     let nodes: Vec<_> = fleet.edges.iter().filter(|node| node.kind() == kind).collect();
     if nodes.is_empty() {
@@ -240,7 +240,7 @@ fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
 }
 
 /// Renders the control plane's nodes, the two-administrator rule and the state of the event log.
-async fn render_cluster(mut client: ControlPlaneClient) -> PageResult<Markup> {
+async fn render_cluster(mut client: ControlPlaneClient) -> PageResult<Html> {
     let status = client.cluster_status(v1::Empty {}).await?.into_inner();
 
     let open_groups = status.rule_options.and_then(|options| options.open_groups);
@@ -301,7 +301,7 @@ async fn render_cluster(mut client: ControlPlaneClient) -> PageResult<Markup> {
 }
 
 /// Renders the notification channels, and whether each is failing.
-async fn render_channels(mut client: ControlPlaneClient) -> PageResult<Markup> {
+async fn render_channels(mut client: ControlPlaneClient) -> PageResult<Html> {
     let channels = client.list_channels(v1::Empty {}).await?.into_inner().channels;
     if channels.is_empty() {
         return Ok(view::empty_state(
@@ -334,7 +334,7 @@ async fn render_channels(mut client: ControlPlaneClient) -> PageResult<Markup> {
     Ok(view::table("Channels", &["Name", "State", "Destination", "Receives"], &rows))
 }
 
-async fn render_config_changes(user: &SignedInUser) -> PageResult<Markup> {
+async fn render_config_changes(user: &SignedInUser) -> PageResult<Html> {
     let kinds = CONFIG_EVENT_KINDS.map(|(kind, ..)| format!("'{kind}'")).join(", ");
     // A policy set can be large, and its files are not shown.
     let query = format!(
@@ -357,13 +357,13 @@ async fn render_config_changes(user: &SignedInUser) -> PageResult<Markup> {
 }
 
 /// Names the subject of a single sign-on setting, such as the groups of a mapping.
-fn describe_trust(trust: &Value) -> Markup {
+fn describe_trust(trust: &Value) -> Html {
     let names = ["/name", "/provider", "/mapping/provider_group", "/mapping/group", "/user"];
     html! { " " (view::chips(names.iter().filter_map(|it| trust.pointer(it)?.as_str()))) }
 }
 
 /// Names the column of a manual classification, and its new tag.
-fn describe_classification(payload: &Value) -> Markup {
+fn describe_classification(payload: &Value) -> Html {
     let classification = payload.get("classification");
     let column = &classification.unwrap_or(payload)["column"];
     let name = ["schema", "relation", "column"].map(|it| column[it].as_str());
@@ -378,7 +378,7 @@ fn render_database_row(
     database: &v1::Database,
     config: &v1::ListEnvironmentsReply,
     fleet: &v1::ListEdgesReply,
-) -> Markup {
+) -> Html {
     // The environment decides which pages of the console are on. Connect is on by default.
     let configured = config.environments.iter().find(|entry| entry.name == database.environment);
     let environment = configured.cloned().unwrap_or_default();
@@ -406,7 +406,7 @@ fn render_database_row(
 }
 
 /// Renders whether the edges of its environment can reach `database`, with the first error.
-fn render_reachability(database: &v1::Database, fleet: &v1::ListEdgesReply) -> Markup {
+fn render_reachability(database: &v1::Database, fleet: &v1::ListEdgesReply) -> Html {
     // Only the reports of connected edges are current.
     let edges: Vec<_> = fleet
         .edges

@@ -1,6 +1,6 @@
 //! Draws charts as inline SVG. Labels are HTML, so that they do not scale with the drawing.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_model::text::format_thousands;
 
 use super::{Tone, time};
@@ -22,7 +22,7 @@ impl ChartColumn {
         self.segments.iter().map(|(_, _, value)| value).sum()
     }
 
-    fn draw(&self, index: usize, maximum: u64) -> Markup {
+    fn draw(&self, index: usize, maximum: u64) -> Html {
         let mut top = HEIGHT;
         let parts: Vec<String> = self
             .segments
@@ -50,7 +50,7 @@ fn axis_maximum(value: u64) -> u64 {
 }
 
 /// Draws a stacked column chart over time. `description` is for screen readers.
-pub(crate) fn draw_stacked_columns(description: &str, columns: &[ChartColumn]) -> Markup {
+pub(crate) fn draw_stacked_columns(description: &str, columns: &[ChartColumn]) -> Html {
     let maximum = axis_maximum(columns.iter().map(ChartColumn::total).max().unwrap_or(0));
     let width = columns.len() * COLUMN_WIDTH;
     html! {
@@ -66,7 +66,7 @@ pub(crate) fn draw_stacked_columns(description: &str, columns: &[ChartColumn]) -
 }
 
 /// Draws one horizontal bar. Its segments are shares of `total`, and the page gives their numbers.
-pub(crate) fn draw_bar(segments: &[(Tone, u64)], total: u64) -> Markup {
+pub(crate) fn draw_bar(segments: &[(Tone, u64)], total: u64) -> Html {
     let mut left = 0;
     let rectangles = segments.iter().filter(|(_, value)| *value > 0).map(|(tone, value)| {
         let width = (value * 1_000 / total.max(1)).max(10);

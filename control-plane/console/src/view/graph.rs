@@ -1,6 +1,6 @@
 //! Draws a graph whose nodes stand in columns, and whose arrows point to the right.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The size of a node, and the distance between the corners of neighbors, in pixels.
 const NODE_SIZE: (usize, usize) = (164, 46);
@@ -70,7 +70,7 @@ impl LayeredGraph {
     }
 
     /// Renders the graph as an SVG image. The page must say the same in text.
-    pub(crate) fn render(&self) -> Markup {
+    pub(crate) fn render(&self) -> Html {
         let last_column = self.nodes.iter().map(|node| node.column).max().unwrap_or(0);
         let last_row = self.max_nodes_per_column().saturating_sub(1);
         let (node_width, node_height) = NODE_SIZE;
@@ -95,7 +95,7 @@ impl LayeredGraph {
     }
 
     /// Renders a curve that leaves the right side of one node, and ends just before the other's left side.
-    fn render_arrow(&self, arrow: &GraphArrow) -> Markup {
+    fn render_arrow(&self, arrow: &GraphArrow) -> Html {
         let (from_left, from_top) = self.node_position(arrow.from);
         let (to_left, to_top) = self.node_position(arrow.to);
         let x1 = from_left + NODE_SIZE.0;

@@ -1,6 +1,6 @@
 //! The icons. Each is an outline, as an SVG path in a square of 20 units.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(crate) const DATABASE: &str =
     "M4 5c0-3 12-3 12 0s-12 3-12 0v10c0 3 12 3 12 0V5M4 10c0 3 12 3 12 0";
@@ -23,6 +23,6 @@ pub(crate) const UPLOAD: &str = "M10 13V3M6 7l4-4 4 4M4 13v4h12v-4";
 pub(crate) const PLAY: &str = "M6.5 4.5v11l9-5.5z";
 
 /// Renders an icon. The text beside it says the same.
-pub(crate) fn icon(path: &str) -> Markup {
+pub(crate) fn icon(path: &str) -> Html {
     html! { svg.icon aria-hidden="true" viewBox="0 0 20 20" { path d=(path) {} } }
 }

@@ -1,6 +1,6 @@
 //! The frame around every page: the document head, the navigation and the user's menu.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use writ_model::Timestamp;
 use writ_proto::v1;
 
@@ -46,7 +46,7 @@ const NAVIGATION: [NavigationEntry; 13] = [
     nav_entry("System", &["/system"], OPERATORS, icons::SERVERS),
 ];
 
-fn render_document(page: &Page, title: &str, now: Timestamp, navigation: &Markup) -> Markup {
+fn render_document(page: &Page, title: &str, now: Timestamp, navigation: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -70,17 +70,17 @@ fn render_document(page: &Page, title: &str, now: Timestamp, navigation: &Markup
     }
 }
 
-fn render_brand() -> Markup {
+fn render_brand() -> Html {
     html! { a.brand href="/" { img src=(assets::versioned_url("icon.svg")) alt="" width="26" height="26"; "Writ" } }
 }
 
 /// Renders a page for a visitor who is not known to be signed in.
-pub(crate) fn render_signed_out(page: &Page, now: Timestamp) -> Markup {
+pub(crate) fn render_signed_out(page: &Page, now: Timestamp) -> Html {
     render_document(page, &page.title, now, &html! { header.plain { (render_brand()) } })
 }
 
 /// Renders a page with the navigation. `path` selects the current entry.
-pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &str) -> Markup {
+pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &str) -> Html {
     // The sidebar and the title show how many requests and reviews wait for the user. The count is
     // a convenience, so a failure is ignored here. The inbox itself reports it.
     let pending =
@@ -124,7 +124,7 @@ pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &st
 }
 
 /// Renders one link of the navigation, on the page at `path`. The inbox's link shows `waiting`.
-fn render_navigation_entry(entry: &NavigationEntry, path: &str, waiting: usize) -> Markup {
+fn render_navigation_entry(entry: &NavigationEntry, path: &str, waiting: usize) -> Html {
     // An entry is current on each of its paths, and on the paths below them.
     let mut suffixes = entry.paths.iter().filter_map(|prefix| path.strip_prefix(*prefix));
     let is_current = suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with('/'));

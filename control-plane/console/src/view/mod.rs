@@ -9,8 +9,8 @@ pub(crate) mod text;
 pub(crate) mod time;
 
 use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse, Response};
-use maud::{Markup, html};
+use axum::response::{IntoResponse, Response};
+use maud::{Html, html};
 use sha2::{Digest, Sha256};
 use writ_model::text::format_thousands;
 pub(crate) use writ_model::text::pluralize;
@@ -24,7 +24,7 @@ pub(crate) const PAGE_ROWS: usize = 50;
 #[derive(Clone)]
 pub(crate) struct Page {
     pub(crate) title: String,
-    pub(crate) content: Markup,
+    pub(crate) content: Html,
     pub(crate) status: StatusCode,
     /// True if the content is an error in place of the requested page.
     pub(crate) is_error: bool,
@@ -37,7 +37,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    pub(crate) fn new(title: impl Into<String>, content: Markup) -> Self {
+    pub(crate) fn new(title: impl Into<String>, content: Html) -> Self {
         let title = title.into();
         let status = StatusCode::OK;
         Self {
@@ -58,7 +58,7 @@ impl Page {
 
 impl IntoResponse for Page {
     fn into_response(self) -> Response {
-        (self.status, axum::Extension(self), Html(())).into_response()
+        (self.status, axum::Extension(self), axum::response::Html(())).into_response()
     }
 }
 
@@ -97,17 +97,17 @@ pub(crate) const DECISIONS: [(&str, &str, Tone); 4] = [
     ("deny", "Denied", Tone::Bad),
 ];
 
-pub(crate) fn badge(tone: Tone, label: &str) -> Markup {
+pub(crate) fn badge(tone: Tone, label: &str) -> Html {
     html! { span class={ "badge " (tone.css_class()) } { (Untrusted(label)) } }
 }
 
-pub(crate) fn decision_badge(decision: &str) -> Markup {
+pub(crate) fn decision_badge(decision: &str) -> Html {
     let known = DECISIONS.iter().find(|(name, ..)| *name == decision);
     known.map_or_else(|| badge(Tone::Neutral, decision), |(_, label, tone)| badge(*tone, label))
 }
 
 /// Renders an approval's status, given by its name in the lake.
-pub(crate) fn status_badge(status: &str) -> Markup {
+pub(crate) fn status_badge(status: &str) -> Html {
     match status {
         "pending" => badge(Tone::Warning, "Waiting"),
         "granted" | "used" => badge(Tone::Good, "Approved"),
@@ -131,21 +131,21 @@ pub(crate) fn query_url(path: &str, parameters: &[(&str, &str)]) -> String {
 }
 
 /// Returns a short digest of markup. The script replaces an element only if its version has changed.
-pub(crate) fn markup_digest(content: &Markup) -> String {
-    hex::encode(&Sha256::digest(&content.0)[..8])
+pub(crate) fn markup_digest(content: &Html) -> String {
+    hex::encode(&Sha256::digest(content.clone().into_string())[..8])
 }
 
 /// Renders a region that the script keeps up to date.
-pub(crate) fn live_region(id: &str, content: &Markup) -> Markup {
+pub(crate) fn live_region(id: &str, content: &Html) -> Html {
     html! { div.live id=(id) data-version=(markup_digest(content)) { (content) } }
 }
 
-pub(crate) fn heading(title: &str, description: &str) -> Markup {
+pub(crate) fn heading(title: &str, description: &str) -> Html {
     html! { header.heading { h1 { (title) } p.muted { (description) } } }
 }
 
 /// Renders links to sibling views. Each tab has a label, a URL and whether it is the current one.
-pub(crate) fn tabs(name: &str, tabs: &[(String, String, bool)]) -> Markup {
+pub(crate) fn tabs(name: &str, tabs: &[(String, String, bool)]) -> Html {
     html! {
         nav.tabs aria-label=(name) {
             @for (label, url, is_current) in tabs {
@@ -157,7 +157,7 @@ pub(crate) fn tabs(name: &str, tabs: &[(String, String, bool)]) -> Markup {
 
 /// Renders a table that scrolls sideways on a narrow screen. A title that starts with `#` is that of
 /// a numeric column.
-pub(crate) fn table(name: &str, titles: &[&str], rows: &Markup) -> Markup {
+pub(crate) fn table(name: &str, titles: &[&str], rows: &Html) -> Html {
     html! {
         .scroll role="group" aria-label=(name) tabindex="0" {
             // A narrow screen shows each row of such a list as a block.
@@ -173,12 +173,12 @@ pub(crate) fn table(name: &str, titles: &[&str], rows: &Markup) -> Markup {
     }
 }
 
-pub(crate) fn empty_state(title: &str, advice: &str) -> Markup {
+pub(crate) fn empty_state(title: &str, advice: &str) -> Html {
     html! { .empty { p { strong { (title) } } p.muted { (text::Message(advice)) } } }
 }
 
 /// Renders a number that links to the records behind it.
-pub(crate) fn count_link(count: u64, url: &str) -> Markup {
+pub(crate) fn count_link(count: u64, url: &str) -> Html {
     html! { a.count.zero[count == 0] href=(url) { (format_thousands(count)) } }
 }
 
@@ -188,7 +188,7 @@ pub(crate) fn select<'o>(
     name: &str,
     current: &str,
     options: impl IntoIterator<Item = (&'o str, &'o str)>,
-) -> Markup {
+) -> Html {
     let mut options: Vec<(&str, &str)> = options.into_iter().collect();
     // The list must show the value that is in effect, even if it came from an edited URL.
     if options.iter().all(|(value, _)| *value != current) {
@@ -207,22 +207,22 @@ pub(crate) fn select<'o>(
     }
 }
 
-pub(crate) fn input(label: &str, kind: &str, name: &str, value: &str) -> Markup {
+pub(crate) fn input(label: &str, kind: &str, name: &str, value: &str) -> Html {
     html! { .field { label for={ "field-" (name) } { (label) } input id={ "field-" (name) } type=(kind) name=(name) step=[(kind == "datetime-local").then_some(1)] value=(value); } }
 }
 
 /// Renders one entry of a `dl.facts`.
-pub(crate) fn detail_entry(label: &str, value: &Markup) -> Markup {
+pub(crate) fn detail_entry(label: &str, value: &Html) -> Html {
     html! { div { dt { (label) } dd { (value) } } }
 }
 
 /// Renders an entry with untrusted text, or nothing if the text is empty.
-pub(crate) fn text_detail_entry(label: &str, text: &str) -> Markup {
+pub(crate) fn text_detail_entry(label: &str, text: &str) -> Html {
     html! { @if !text.is_empty() { (detail_entry(label, &html! { (Untrusted(text)) })) } }
 }
 
 /// Tells a user who is not an auditor which records the page covers.
-pub(crate) fn render_record_scope_notice(scope: Option<&str>) -> Markup {
+pub(crate) fn render_record_scope_notice(scope: Option<&str>) -> Html {
     html! {
         @if let Some(scope) = scope {
             p.notice.info { "This page is limited to records " (Untrusted(scope)) ". Auditors see all records." }
@@ -231,7 +231,7 @@ pub(crate) fn render_record_scope_notice(scope: Option<&str>) -> Markup {
 }
 
 /// Returns the rows of page number `page`, from 0, and links to the neighbouring pages.
-pub(crate) fn paginate<T>(rows: &[T], page: usize, url: impl Fn(&str) -> String) -> (&[T], Markup) {
+pub(crate) fn paginate<T>(rows: &[T], page: usize, url: impl Fn(&str) -> String) -> (&[T], Html) {
     let page = page.min(rows.len().saturating_sub(1) / PAGE_ROWS);
     let first = page * PAGE_ROWS;
     let end = rows.len().min((page + 1) * PAGE_ROWS);
@@ -248,26 +248,26 @@ pub(crate) fn paginate<T>(rows: &[T], page: usize, url: impl Fn(&str) -> String)
 }
 
 /// Renders an environment's name. A protected one stands out.
-pub(crate) fn environment_badge(name: &str, is_protected: bool) -> Markup {
+pub(crate) fn environment_badge(name: &str, is_protected: bool) -> Html {
     badge(if is_protected { Tone::Warning } else { Tone::Neutral }, name)
 }
 
 /// Renders text with a button that copies it.
-pub(crate) fn copyable(name: &str, text: &str) -> Markup {
+pub(crate) fn copyable(name: &str, text: &str) -> Html {
     html! { .copyable { pre.sql tabindex="0" role="group" aria-label=(name) { code { (text) } } (copy_button(name)) } }
 }
 
 /// Renders a button that copies the `code` element beside it. The script shows it.
-pub(crate) fn copy_button(name: &str) -> Markup {
+pub(crate) fn copy_button(name: &str) -> Html {
     html! { button.small.copy type="button" hidden { span { "Copy" } span.hidden { " " (name) } } }
 }
 
 /// Renders a list of tags or groups.
-pub(crate) fn chips<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> Markup {
+pub(crate) fn chips<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> Html {
     html! { @for name in names { code.chip { (Untrusted(name.as_ref())) } " " } }
 }
 
 /// Renders a page that asks before an action, or reports it.
-pub(crate) fn dialog(title: &str, content: &Markup) -> Page {
+pub(crate) fn dialog(title: &str, content: &Html) -> Page {
     Page::new(title, html! { .card.dialog { h1 { (title) } (content) } })
 }

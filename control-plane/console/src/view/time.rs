@@ -1,6 +1,6 @@
 //! Renders times in UTC. The script converts them to the browser's time zone, and runs the countdowns.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_evidence::Moment;
 
 pub(crate) const SECOND: i64 = 1_000_000;
@@ -14,12 +14,12 @@ pub(crate) fn format_iso(micros: i64) -> String {
 }
 
 /// Renders a time, given in microseconds since the Unix epoch.
-pub(crate) fn render_time(micros: i64) -> Markup {
+pub(crate) fn render_time(micros: i64) -> Html {
     let text = format_iso(micros);
     html! { time datetime={ (text) "Z" } { (text.replace('T', " ")) " UTC" } }
 }
 
-pub(crate) fn render_optional_time(micros: Option<i64>) -> Markup {
+pub(crate) fn render_optional_time(micros: Option<i64>) -> Html {
     html! { @match micros.filter(|at| *at > 0) { Some(at) => (render_time(at)), None => span.muted { "Never" } } }
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn format_duration(micros: i64) -> String {
 
 /// Renders the time left until `deadline`. The text is coarse, so that the element's version
 /// rarely changes.
-pub(crate) fn countdown(deadline: i64, now: i64) -> Markup {
+pub(crate) fn countdown(deadline: i64, now: i64) -> Html {
     let minutes = (deadline - now).max(0) / MINUTE + 1;
     html! { span.countdown data-deadline=(deadline / 1_000) { "under " (format_duration(minutes * MINUTE)) " left" } }
 }

@@ -1,15 +1,15 @@
 //! Tests of rendering untrusted text.
 
-use maud::Render;
+use maud::ToHtml;
 use writ_console::{SqlText, Untrusted};
 
 fn sql(text: &str) -> String {
-    SqlText(text).render().into_string()
+    SqlText(text).to_html().into_string()
 }
 
 #[test]
 fn markup_and_hidden_characters_are_shown_as_text() {
-    let shown = Untrusted("<b>a\u{202e}b\u{200b}é").render().into_string();
+    let shown = Untrusted("<b>a\u{202e}b\u{200b}é").to_html().into_string();
     assert_eq!(shown, "<bdi>&lt;b&gt;a<mark>U+202E</mark>b<mark>U+200B</mark>é</bdi>");
 }
 

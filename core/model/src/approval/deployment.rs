@@ -179,9 +179,10 @@ impl DeploymentReport {
         }
 
         // A part that is not full is the last one.
-        let parts = copies.chunks_exact(REPORT_COPIES_MAX);
-        let last_part = parts.remainder();
+        let (parts, last_part) = copies.as_chunks::<REPORT_COPIES_MAX>();
         parts
+            .iter()
+            .map(|part| part.as_slice())
             .chain([last_part])
             .map(|chunk| Self { copies: chunk.iter().cloned().collect(), ..self.clone() })
             .collect()

@@ -1,7 +1,7 @@
 //! Verifies a service's password, or a proof of it, against the stored SCRAM-SHA-256 keys (RFC 5802).
 
 use hmac::digest::CtOutput;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use writ_model::Secret;
 use writ_model::password::{ITERATIONS, KEY_BYTES, PASSWORDS_MAX, PasswordVerifiers, SALT_BYTES};

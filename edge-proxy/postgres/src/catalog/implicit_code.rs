@@ -180,14 +180,9 @@ fn hook_from_row(row: HookRow) -> Result<RelationHook, CatalogError> {
 /// Decodes hex-encoded `pg_trigger.tgargs`, a sequence of NUL-terminated strings.
 fn decode_trigger_args(hex: &str) -> Vec<String> {
     let digit = |b: u8| char::from(b).to_digit(16).and_then(|d| u8::try_from(d).ok());
-    let bytes: Vec<u8> = hex
-        .as_bytes()
-        .chunks_exact(2)
-        .filter_map(|pair| match pair {
-            [high, low] => Some(digit(*high)? << 4 | digit(*low)?),
-            _ => None,
-        })
-        .collect();
+    let (pairs, _) = hex.as_bytes().as_chunks();
+    let bytes: Vec<u8> =
+        pairs.iter().filter_map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
     let text = String::from_utf8_lossy(&bytes).into_owned();
     text.strip_suffix('\0').map_or_else(Vec::new, |t| t.split('\0').map(str::to_owned).collect())
 }

@@ -54,8 +54,8 @@ fn is_encoded_text(word: &str) -> bool {
 
 fn from_hex(digits: &str) -> Option<Vec<u8>> {
     let digit = |b: &u8| char::from(*b).to_digit(16).and_then(|d| u8::try_from(d).ok());
-    let pairs = digits.as_bytes().chunks_exact(2);
-    pairs.map(|pair| Some(digit(pair.first()?)? << 4 | digit(pair.last()?)?)).collect()
+    let (pairs, _) = digits.as_bytes().as_chunks();
+    pairs.iter().map(|[high, low]| Some(digit(high)? << 4 | digit(low)?)).collect()
 }
 
 fn is_printable_text(bytes: &[u8]) -> bool {

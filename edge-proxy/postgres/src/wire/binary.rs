@@ -183,8 +183,7 @@ fn write_numeric(bytes: &[u8], out: &mut String) -> Option<()> {
     if unread.len() != usize::from(digit_count) * 2 {
         return None;
     }
-    let digits: Vec<u16> =
-        unread.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]])).collect();
+    let digits: Vec<u16> = unread.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect();
     // Returns the digit that is multiplied by 10,000 to the power of `place`. The digits that are
     // not stored are zero.
     let digit_at = |place: i32| {

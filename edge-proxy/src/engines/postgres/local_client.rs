@@ -269,7 +269,7 @@ impl Diagnostic<'_> {
     }
 
     fn ends_session(&self) -> bool {
-        [b'V', b'S'].iter().any(|code| matches!(self.field(*code).as_str(), "FATAL" | "PANIC"))
+        b"VS".iter().any(|code| matches!(self.field(*code).as_str(), "FATAL" | "PANIC"))
     }
 
     fn to_error(&self, decision: Option<ReportedDecision>) -> StatementError {

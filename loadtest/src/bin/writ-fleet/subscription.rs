@@ -12,7 +12,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::client::Connection;
 use h2::{RecvStream, SendStream};
 use prost::Message;
-use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::net::TcpStream;
@@ -56,7 +55,8 @@ impl SubscriptionConnector {
         let verifier = peer::build_verifier(identity.ca_pem.as_bytes(), PeerRole::ControlPlane)?;
         let chain = CertificateDer::pem_slice_iter(identity.certificate_pem.as_bytes());
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())?;
-        let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier);
+        let config =
+            peer::client_config_builder()?.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = config.with_client_auth_cert(chain.collect::<Result<_, _>>()?, key)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         config.resumption = rustls::client::Resumption::disabled();

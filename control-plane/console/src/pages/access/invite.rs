@@ -147,7 +147,7 @@ pub(crate) async fn submit_form(
 }
 
 /// Renders the inputs that describe a new account, filled with the values in `fields`.
-fn render_new_account_fields(fields: &FormFields, known_groups: &[String]) -> maud::Markup {
+fn render_new_account_fields(fields: &FormFields, known_groups: &[String]) -> maud::Html {
     let name = field_value(fields, "name");
     let display_name = field_value(fields, "display_name");
     let groups: Vec<String> = chosen_groups(fields).into_iter().collect();

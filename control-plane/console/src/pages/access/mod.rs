@@ -5,7 +5,7 @@ pub(super) mod principal;
 
 use axum::extract::Query;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_model::text::format_thousands;
 use writ_proto::v1::{self, SessionState};
@@ -36,7 +36,7 @@ pub(crate) struct AccessQuery {
 }
 
 impl AccessQuery {
-    fn render_alert_field(&self) -> Markup {
+    fn render_alert_field(&self) -> Html {
         html! { @if let Some(number) = self.alert { input type="hidden" name="alert" value=(number); } }
     }
 
@@ -45,14 +45,14 @@ impl AccessQuery {
         self.alert.map_or_else(|| list.to_owned(), |number| format!("/alerts/{number}"))
     }
 
-    fn render_return_button(&self, list: &str, label: &str) -> Markup {
+    fn render_return_button(&self, list: &str, label: &str) -> Html {
         let label = if self.alert.is_some() { "Back to the alert" } else { label };
         html! { p { a.button href=(self.return_url(list)) { (label) } } }
     }
 }
 
 /// Renders a list below the tabs and the search form. `kind` is empty for sessions.
-fn render_page(user: &SignedInUser, query: &AccessQuery, kind: &str, list: &Markup) -> Page {
+fn render_page(user: &SignedInUser, query: &AccessQuery, kind: &str, list: &Html) -> Page {
     let principals = PRINCIPAL_KIND_TABS.map(|(tab, label)| {
         (label.to_owned(), query_url("/access/principals", &[("kind", tab)]), tab == kind)
     });
@@ -153,7 +153,7 @@ fn may_end_sessions(user: &SignedInUser, name: &str, databases: &[v1::Database])
 }
 
 /// Renders a warning if `edge` has not reported all of its sessions.
-fn render_incomplete_list_warning(edge: &v1::EdgeSessions) -> Markup {
+fn render_incomplete_list_warning(edge: &v1::EdgeSessions) -> Html {
     html! {
         @if !edge.problem.is_empty() || edge.omitted_sessions > 0 {
             p.notice.warning {
@@ -172,7 +172,7 @@ fn render_incomplete_list_warning(edge: &v1::EdgeSessions) -> Markup {
 
 /// Renders the table row of a live session on `edge`. If `may_end` is true, the row has a button
 /// that ends the session.
-fn render_session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> Markup {
+fn render_session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> Html {
     const APPLICATION_CHARS_MAX: usize = 63;
     const STATEMENT_CHARS_MAX: usize = 60;
 
@@ -272,7 +272,7 @@ pub(crate) async fn show_principals(
 }
 
 /// Renders the table row of `account`, with the actions that `user` may take.
-fn render_principal_row(user: &SignedInUser, account: &v1::Principal) -> Markup {
+fn render_principal_row(user: &SignedInUser, account: &v1::Principal) -> Html {
     const NAME_CHARS_MAX: usize = 80;
 
     let id = account.id.as_str();
@@ -300,7 +300,7 @@ fn render_principal_row(user: &SignedInUser, account: &v1::Principal) -> Markup 
     }
 }
 
-fn render_status_badge(account: &v1::Principal) -> Markup {
+fn render_status_badge(account: &v1::Principal) -> Html {
     if account.disabled { badge(Tone::Bad, "Disabled") } else { badge(Tone::Good, "Enabled") }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::Query;
 use axum::response::Response;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_proto::v1::{self, command::Command};
 
@@ -97,7 +97,7 @@ pub(crate) async fn show_principal(
 }
 
 /// Renders one page of the databases that the account `id` may use, starting after `skip` of them.
-fn render_database_access(id: &str, access: &v1::DescribeAccessReply, skip: u32) -> Markup {
+fn render_database_access(id: &str, access: &v1::DescribeAccessReply, skip: u32) -> Html {
     let page_url = |skip: &str| query_url("/access/principal", &[("id", id), ("skip", skip)]);
     html! {
         @if access.databases.is_empty() {
@@ -122,7 +122,7 @@ fn render_database_access(id: &str, access: &v1::DescribeAccessReply, skip: u32)
 }
 
 /// Renders the card with the status of `principal`, and the actions that `user` may take on it.
-async fn render_account(user: &SignedInUser, principal: &v1::Principal) -> Markup {
+async fn render_account(user: &SignedInUser, principal: &v1::Principal) -> Html {
     let id = principal.id.as_str();
     let last_connection = match load_last_connection_time(user, id).await {
         Ok(micros) => time::render_optional_time(micros),
@@ -166,7 +166,7 @@ async fn load_last_connection_time(user: &SignedInUser, id: &str) -> PageResult<
 }
 
 /// Renders the buttons with which an administrator enables, invites or disables `principal`.
-fn render_admin_actions(user: &SignedInUser, principal: &v1::Principal) -> Markup {
+fn render_admin_actions(user: &SignedInUser, principal: &v1::Principal) -> Html {
     let id = principal.id.as_str();
     html! {
         @if principal.disabled {
@@ -185,7 +185,7 @@ fn render_admin_actions(user: &SignedInUser, principal: &v1::Principal) -> Marku
 }
 
 /// Renders a check box for each group, and a field for new ones.
-pub(super) fn render_group_choices(known: &[String], chosen: &[String]) -> Markup {
+pub(super) fn render_group_choices(known: &[String], chosen: &[String]) -> Html {
     let others: BTreeSet<&str> = known
         .iter()
         .chain(chosen)
@@ -209,7 +209,7 @@ pub(super) fn chosen_groups(fields: &FormFields) -> BTreeSet<String> {
     names.filter(|it| !it.is_empty()).map(str::to_owned).collect()
 }
 
-fn render_groups_form(csrf_field: &Markup, principal: &v1::Principal, known: &[String]) -> Markup {
+fn render_groups_form(csrf_field: &Html, principal: &v1::Principal, known: &[String]) -> Html {
     html! {
         form.stack method="post" action="/access/groups" {
             (csrf_field)
@@ -221,7 +221,7 @@ fn render_groups_form(csrf_field: &Markup, principal: &v1::Principal, known: &[S
     }
 }
 
-fn render_columns(database: &v1::DatabaseAccess) -> Markup {
+fn render_columns(database: &v1::DatabaseAccess) -> Html {
     let rows = html! {
         @for it in database.columns.iter().take(COLUMNS_MAX) {
             tr {

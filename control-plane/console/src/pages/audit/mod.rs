@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use axum::Extension;
 use axum::extract::Query;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_model::sqlstate;
 use writ_model::text::format_thousands;
 
@@ -70,7 +70,7 @@ pub(super) fn with_default_period(now: i64, mut filter: AuditFilter) -> AuditFil
 }
 
 /// Renders a view with its search form. `fields` go before the period.
-fn render_page(path: &str, filter: &AuditFilter, fields: &Markup, results: &Markup) -> Page {
+fn render_page(path: &str, filter: &AuditFilter, fields: &Html, results: &Html) -> Page {
     let period =
         AuditFilter { from: filter.from.clone(), to: filter.to.clone(), ..AuditFilter::default() };
     let tabs = VIEWS.map(|(tab, label)| (label.to_owned(), period.url(tab), tab == path));
@@ -89,7 +89,7 @@ fn render_page(path: &str, filter: &AuditFilter, fields: &Markup, results: &Mark
     Page::new("Audit log", content)
 }
 
-pub(super) fn time_input(label: &str, name: &str, value: &str) -> Markup {
+pub(super) fn time_input(label: &str, name: &str, value: &str) -> Html {
     let value =
         crate::pages::audit::filter::parse_time(value).map(time::format_iso).unwrap_or_default();
     input(label, "datetime-local", name, &value)
@@ -99,14 +99,14 @@ pub(super) fn time_input(label: &str, name: &str, value: &str) -> Markup {
 pub(super) async fn render_environment_filter(
     user: &SignedInUser,
     current: &str,
-) -> PageResult<Markup> {
+) -> PageResult<Html> {
     let environments = user.environments().await?.environments;
     let options = environments.iter().map(|it| (it.name.as_str(), it.name.as_str()));
     Ok(select("Environment", "environment", current, [("", "All")].into_iter().chain(options)))
 }
 
 /// Renders the database filter.
-async fn render_database_filter(user: &SignedInUser, current: &str) -> PageResult<Markup> {
+async fn render_database_filter(user: &SignedInUser, current: &str) -> PageResult<Html> {
     let all = user.environments().await?.databases;
     let databases = if all.is_empty() { user.databases().await? } else { all };
     let names: BTreeSet<&str> = databases.iter().map(|it| it.name.as_str()).collect();
@@ -122,10 +122,10 @@ async fn render_database_filter(user: &SignedInUser, current: &str) -> PageResul
 fn render_results(
     lake: &LakeSession,
     total: &str,
-    action: &Markup,
-    list: &Markup,
+    action: &Html,
+    list: &Html,
     older: Option<String>,
-) -> Markup {
+) -> Html {
     html! {
         (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card aria-labelledby="total" {
@@ -264,7 +264,7 @@ pub(crate) async fn show_statements(
 async fn render_statement_search_fields(
     user: &SignedInUser,
     filter: &AuditFilter,
-) -> PageResult<Markup> {
+) -> PageResult<Html> {
     let environment_filter = render_environment_filter(user, &filter.environment).await?;
     let database_filter = render_database_filter(user, &filter.database).await?;
 
@@ -337,7 +337,7 @@ pub(crate) async fn download_statements(
     Ok(csv::download("writ-audit-log", file.into_bytes()))
 }
 
-fn render_statement_row(row: &LakeRow) -> Markup {
+fn render_statement_row(row: &LakeRow) -> Html {
     html! {
         tr {
             td { (time::render_optional_time(row.time("time"))) }
@@ -351,20 +351,20 @@ fn render_statement_row(row: &LakeRow) -> Markup {
 }
 
 /// Renders the number of rows that a statement returned or changed.
-pub(super) fn rows_cell(row: &LakeRow) -> Markup {
+pub(super) fn rows_cell(row: &LakeRow) -> Html {
     let has_result = row.text("effect") == "forwarded" && row.text("sqlstate").is_empty();
     html! { @if has_result && !row.text("rows").is_empty() { (format_thousands(row.number("rows"))) } }
 }
 
 /// Returns the badge of a statement. A limit or a budget can stop a statement that policy has allowed.
-pub(super) fn decision_badge(row: &LakeRow) -> Markup {
+pub(super) fn decision_badge(row: &LakeRow) -> Html {
     match row.text("sqlstate") == sqlstate::LIMIT_REACHED.0 && row.text("decision") != "deny" {
         true => view::badge(view::Tone::Bad, "Over limit"),
         false => view::decision_badge(row.text("decision")),
     }
 }
 
-pub(super) fn decision_cell(row: &LakeRow) -> Markup {
+pub(super) fn decision_cell(row: &LakeRow) -> Html {
     html! {
         (decision_badge(row))
         @if row.text("effect") == "forwarded" && !row.text("sqlstate").is_empty() { " " (badge(Tone::Neutral, "Error")) }
@@ -372,7 +372,7 @@ pub(super) fn decision_cell(row: &LakeRow) -> Markup {
     }
 }
 
-pub(super) fn sql_excerpt(sql: &str) -> Markup {
+pub(super) fn sql_excerpt(sql: &str) -> Html {
     html! { @if sql.trim().is_empty() { "SQL not shown" } @else { code { (Excerpt(sql, 110)) } } }
 }
 
@@ -435,7 +435,7 @@ pub(crate) async fn show_approvals(
 
 /// Renders a row of the lake's `approvals` table. `approvals` are the requests that the control
 /// plane still has.
-fn render_approval_row(row: &LakeRow, approvals: &[writ_proto::v1::Approval]) -> Markup {
+fn render_approval_row(row: &LakeRow, approvals: &[writ_proto::v1::Approval]) -> Html {
     let ticket = row.text("ticket");
     // A request without a statement has the session `all`, and may have the database `all` too.
     let has_statement = row.text("session_id") != "all";
@@ -464,7 +464,7 @@ fn render_approval_row(row: &LakeRow, approvals: &[writ_proto::v1::Approval]) ->
 }
 
 /// Describes a row of the `approvals` table. `known` are the requests that the control plane still has.
-fn describe_request(row: &LakeRow, known: &[writ_proto::v1::Approval]) -> Markup {
+fn describe_request(row: &LakeRow, known: &[writ_proto::v1::Approval]) -> Html {
     let approval = known.iter().find(|it| it.id == row.text("approval_id"));
     let has_statement = row.text("session_id") != "all";
     html! {
@@ -477,7 +477,7 @@ fn describe_request(row: &LakeRow, known: &[writ_proto::v1::Approval]) -> Markup
 }
 
 /// Renders the voters in a row of the `approvals` table.
-pub(super) fn render_voters(row: &LakeRow) -> Markup {
+pub(super) fn render_voters(row: &LakeRow) -> Html {
     html! {
         @for (column, vote) in [("confirmed_by", " confirmed"), ("approved_by", " approved"), ("denied_by", " denied")] {
             @for voter in row.text(column).split(',').filter(|it| !it.is_empty()) { div { (PrincipalName(voter)) (vote) } }
@@ -551,7 +551,7 @@ pub(crate) async fn show_completeness(
     Ok(render_page("/audit/completeness", &filter, &no_search_fields, &content))
 }
 
-fn render_gap_row(gap: &LakeRow) -> Markup {
+fn render_gap_row(gap: &LakeRow) -> Html {
     html! {
         tr {
             td { (time::render_optional_time(gap.time("time"))) }
@@ -561,7 +561,7 @@ fn render_gap_row(gap: &LakeRow) -> Markup {
     }
 }
 
-fn render_checkpoint_row(checkpoint: &LakeRow) -> Markup {
+fn render_checkpoint_row(checkpoint: &LakeRow) -> Html {
     let root_hex = checkpoint.text("root").trim_start_matches("\\x");
     html! {
         tr {

@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::extract::{Path, Query};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::{decision_cell, sql_excerpt};
@@ -79,7 +79,7 @@ pub(crate) async fn show_timeline(
 
 /// Renders one page of a session's timeline. If there is a next page, its first statement is the
 /// last of `statements`.
-fn render_timeline(session: &LakeRow, statements: &[LakeRow], is_first_page: bool) -> Markup {
+fn render_timeline(session: &LakeRow, statements: &[LakeRow], is_first_page: bool) -> Html {
     let first_of_next_page = statements.get(STATEMENTS_MAX);
     // The end of the session is shown only on the last page.
     let ended_at = if first_of_next_page.is_none() { session.time("ended_at") } else { None };
@@ -111,7 +111,7 @@ fn render_timeline(session: &LakeRow, statements: &[LakeRow], is_first_page: boo
     }
 }
 
-fn render_statement(row: &LakeRow) -> Markup {
+fn render_statement(row: &LakeRow) -> Html {
     html! {
         li {
             small { (time::render_optional_time(row.time("time"))) }
@@ -124,7 +124,7 @@ fn render_statement(row: &LakeRow) -> Markup {
     }
 }
 
-fn render_session(session: &LakeRow) -> Markup {
+fn render_session(session: &LakeRow) -> Html {
     html! {
         section.card.stack {
             h2 { "Session" }

@@ -7,7 +7,7 @@ use axum::extract::Path;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use writ_audit::{Record, RecordBody, TextValue};
 use writ_lake_client::{LakeError, RecordProof};
@@ -29,7 +29,7 @@ const PROOF_WAIT: Duration = Duration::from_secs(15);
 const COLUMNS_MAX: usize = 200;
 
 /// Renders the outcome of a forwarded statement as a sentence.
-pub(in crate::pages) fn render_result(row: &LakeRow) -> Markup {
+pub(in crate::pages) fn render_result(row: &LakeRow) -> Html {
     let duration = time::format_duration(i64::try_from(row.number("duration_us")).unwrap_or(0));
     html! {
         @match (row.time("ended_at"), row.text("sqlstate"), row.text("command_tag")) {
@@ -42,7 +42,7 @@ pub(in crate::pages) fn render_result(row: &LakeRow) -> Markup {
 }
 
 /// Renders a statement's SQL. Its approver may see only the copy in the request.
-fn render_sql(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
+fn render_sql(row: &LakeRow, approval: Option<&LakeRow>) -> Html {
     let request = approval.filter(|it| !it.text("statement_id").is_empty());
     let sql = [row]
         .into_iter()
@@ -139,7 +139,7 @@ async fn load_approval(lake: &mut LakeSession, id: &str) -> PageResult<Option<La
 }
 
 /// Renders the facts about the statement in `row`. `approval` is its row of `approvals`, if any.
-fn render_statement_details(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
+fn render_statement_details(row: &LakeRow, approval: Option<&LakeRow>) -> Html {
     const BIND_VALUES_CHARS_MAX: usize = 2_000;
 
     let decision = html! {
@@ -171,7 +171,7 @@ fn render_statement_details(row: &LakeRow, approval: Option<&LakeRow>) -> Markup
 }
 
 /// Renders the entries that say when the statement in `row` was sent, and where it came from.
-fn render_statement_origin(row: &LakeRow) -> Markup {
+fn render_statement_origin(row: &LakeRow) -> Html {
     let delegation_id = row.text("delegation_id");
     let session_id = row.text("session_id");
     let database = format!("{} in {}", row.text("database"), row.text("environment"));
@@ -200,7 +200,7 @@ fn render_statement_origin(row: &LakeRow) -> Markup {
 }
 
 /// Renders a link to the approval request `id`, with its status and voters if its row is known.
-fn render_approval(id: &str, approval: Option<&LakeRow>) -> Markup {
+fn render_approval(id: &str, approval: Option<&LakeRow>) -> Html {
     if id.is_empty() {
         return html! { "None" };
     }
@@ -214,7 +214,7 @@ fn render_approval(id: &str, approval: Option<&LakeRow>) -> Markup {
     }
 }
 
-fn column_table(columns: &[LakeRow]) -> Markup {
+fn column_table(columns: &[LakeRow]) -> Html {
     let rows = html! {
         @for it in columns.iter().take(COLUMNS_MAX) {
             @let parts = [it.text("schema_name"), it.text("relation_name"), it.text("column_name")];
@@ -337,7 +337,7 @@ async fn render_proof_section(
     lake: &mut LakeSession,
     row: &LakeRow,
     columns: &[LakeRow],
-) -> (Markup, ProofDisplay) {
+) -> (Html, ProofDisplay) {
     let reads_all_records = lake.readable_record_scope().is_none();
     if !reads_all_records {
         let text = "Only auditors and administrators can read the checkpoints that prove a record.";
@@ -381,7 +381,7 @@ async fn render_proof_section(
 }
 
 /// Renders the checkpoint, the signing key and the Merkle path of `proof`.
-fn render_proof_details(proof: &RecordProof) -> Markup {
+fn render_proof_details(proof: &RecordProof) -> Html {
     let checkpoint = &proof.checkpoint.content;
     let checkpoint_summary = format!(
         "Number {}, over {}",

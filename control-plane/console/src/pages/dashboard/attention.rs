@@ -1,6 +1,6 @@
 //! The first panel of the dashboard: the things that somebody should act on.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_proto::v1;
 
 use crate::error::PageResult;
@@ -26,7 +26,7 @@ const REFUSALS_MIN: u64 = 10;
 struct Item {
     tone: Tone,
     label: &'static str,
-    text: Markup,
+    text: Html,
     url: String,
 }
 
@@ -34,7 +34,7 @@ pub(super) async fn render(
     user: &SignedInUser,
     lake: &mut LakeSession,
     filter: &AuditFilter,
-) -> PageResult<Markup> {
+) -> PageResult<Html> {
     let mut items = request_items(user.control_plane_client()).await?;
     items.extend(review_item(&OpenReviews::load(user).await));
     items.extend(system_items(user).await?);

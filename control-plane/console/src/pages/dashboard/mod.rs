@@ -4,7 +4,7 @@ mod attention;
 
 use axum::Extension;
 use axum::extract::Query;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_model::text::format_thousands;
 
@@ -194,7 +194,7 @@ pub(crate) async fn show_dashboard(
     Ok(Page::new("Dashboard", content).with_refresh(Some(refresh_seconds)))
 }
 
-fn render_stat_tile(url: &str, label: &str, tone: Option<Tone>, value: &str) -> Markup {
+fn render_stat_tile(url: &str, label: &str, tone: Option<Tone>, value: &str) -> Html {
     html! {
         a.figure href=(url) {
             span.label { @if let Some(tone) = tone { span class={ "dot " (tone.css_class()) } {} } (label) } " "
@@ -203,7 +203,7 @@ fn render_stat_tile(url: &str, label: &str, tone: Option<Tone>, value: &str) -> 
     }
 }
 
-fn render_totals(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
+fn render_totals(counts: &StatementCounts, filter: &AuditFilter) -> Html {
     html! {
         .figures.cards {
             (render_stat_tile(&filter.url("/audit"), "Statements", None, &format_thousands(counts.count("", ""))))
@@ -216,7 +216,7 @@ fn render_totals(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
 }
 
 /// Renders the statements over time as a chart, and as a table with the same numbers.
-fn render_timeline(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
+fn render_timeline(counts: &StatementCounts, filter: &AuditFilter) -> Html {
     let interval = time::format_duration(counts.interval);
     let chart_description =
         format!("Statements per {interval}, by decision. The table below has the numbers.");
@@ -250,7 +250,7 @@ fn render_timeline(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
 }
 
 /// Renders one column of the chart as a table row, in which each number links to its statements.
-fn render_timeline_row(column: &ChartColumn, interval: i64, filter: &AuditFilter) -> Markup {
+fn render_timeline_row(column: &ChartColumn, interval: i64, filter: &AuditFilter) -> Html {
     // The first column may start before the period does.
     let from = time::format_iso(column.start).max(filter.from.clone());
     let to = time::format_iso(column.start + interval);
@@ -269,7 +269,7 @@ fn render_timeline_row(column: &ChartColumn, interval: i64, filter: &AuditFilter
     }
 }
 
-fn render_counts_by_actor_kind(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
+fn render_counts_by_actor_kind(counts: &StatementCounts, filter: &AuditFilter) -> Html {
     let largest =
         ACTOR_KINDS.map(|(kind, _)| counts.count("", kind)).into_iter().max().unwrap_or(0);
     let rows = html! {
@@ -291,7 +291,7 @@ pub(super) const READ_COUNTS_SQL: &str = "count(DISTINCT CASE WHEN masked THEN s
     count(DISTINCT CASE WHEN NOT masked THEN statement_id END) AS unmasked_reads";
 
 /// Renders the two cells for a row with [`READ_COUNTS_SQL`]. `None` counts as no reads.
-pub(super) fn render_read_count_cells(row: Option<&LakeRow>, filter: &AuditFilter) -> Markup {
+pub(super) fn render_read_count_cells(row: Option<&LakeRow>, filter: &AuditFilter) -> Html {
     html! {
         @for how in ["masked", "unmasked"] {
             @let count = row.map_or(0, |row| row.number(&format!("{how}_reads")));
@@ -301,7 +301,7 @@ pub(super) fn render_read_count_cells(row: Option<&LakeRow>, filter: &AuditFilte
 }
 
 /// Renders the numbers of masked and unmasked reads, in total and for the most read columns.
-async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
+async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Html> {
     let from_where =
         format!("access WHERE {} AND {SENSITIVE_READ_CONDITION}", filter.common_conditions()?);
     let query = format!(
@@ -343,7 +343,7 @@ async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> 
 }
 
 /// Renders the name and the read counts of the sensitive column that `row` describes.
-fn render_sensitive_column_row(row: &LakeRow, filter: &AuditFilter) -> Markup {
+fn render_sensitive_column_row(row: &LakeRow, filter: &AuditFilter) -> Html {
     let column_filter = AuditFilter {
         database: row.text("database").to_owned(),
         schema: row.text("schema_name").to_owned(),
@@ -364,7 +364,7 @@ fn render_sensitive_column_row(row: &LakeRow, filter: &AuditFilter) -> Markup {
 }
 
 /// Renders the number of approval requests with each status, and the median time to decide one.
-async fn render_approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
+async fn render_approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Html> {
     let from_where = filter.approvals_from_where_sql()?;
     let counts_query = format!("SELECT status, count(*) AS n FROM {from_where} GROUP BY 1");
     let counts = lake.query_rows(counts_query).await?;
@@ -424,7 +424,7 @@ async fn render_completeness(
     mut client: ControlPlaneClient,
     lake: &mut LakeSession,
     filter: &AuditFilter,
-) -> PageResult<Markup> {
+) -> PageResult<Html> {
     let reads_all_records = lake.readable_record_scope().is_none();
     if !reads_all_records {
         let notice = html! { p.muted { "Only auditors and administrators can check this." } };
@@ -467,7 +467,7 @@ fn render_completeness_status(
     gap_count: u64,
     silent_node_count: usize,
     has_checkpoint: bool,
-) -> Markup {
+) -> Html {
     if gap_count > 0 {
         badge(Tone::Bad, "Records were lost")
     } else if silent_node_count > 0 {
@@ -481,7 +481,7 @@ fn render_completeness_status(
     }
 }
 
-fn completeness_card(content: &Markup) -> Markup {
+fn completeness_card(content: &Html) -> Html {
     html! {
         section.card {
             h2 { "Audit log completeness " span.muted { "all environments" } }

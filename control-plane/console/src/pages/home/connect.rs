@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::extract::Query;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_engines::{ClientSettings, shell_word};
 use writ_model::engine::DatabaseEngine;
@@ -130,7 +130,7 @@ async fn render_page(
 }
 
 /// Renders the card that shows how to connect with each client. The first example is expanded.
-fn render_client_examples(engine: DatabaseEngine, settings: &ClientSettings<'_>) -> Markup {
+fn render_client_examples(engine: DatabaseEngine, settings: &ClientSettings<'_>) -> Html {
     let examples = writ_engines::support_for(engine).client_examples(settings);
     html! {
         section.card {
@@ -147,7 +147,7 @@ fn render_client_examples(engine: DatabaseEngine, settings: &ClientSettings<'_>)
 }
 
 /// Renders the `writ connect` command, for an environment in which the console issues no tokens.
-fn render_connect_command(database: &v1::Database) -> Markup {
+fn render_connect_command(database: &v1::Database) -> Html {
     let reference = DatabaseRef::from(database).to_string();
     let command = format!("writ connect {}", shell_word(&reference));
     html! {
@@ -162,7 +162,7 @@ fn render_connect_command(database: &v1::Database) -> Markup {
 }
 
 /// Renders the configuration for MCP clients. `url` is `None` if no edge serves MCP.
-fn render_mcp_configuration(url: Option<&str>) -> Markup {
+fn render_mcp_configuration(url: Option<&str>) -> Html {
     html! {
         section.card {
             h2 { "MCP clients" }
@@ -189,7 +189,7 @@ fn render_settings(
     settings: &ClientSettings<'_>,
     edges: &[String],
     token: Option<&v1::ConnectionToken>,
-) -> Markup {
+) -> Html {
     let tls_advice = html! {
         "Required. Download the CA certificate " a href={ "/connect/" (CA_FILE) } { (CA_FILE) } "."
     };
@@ -229,6 +229,6 @@ fn render_settings(
 }
 
 /// Renders one setting with a button that copies its value.
-fn copyable_entry(title: &str, value: &str) -> Markup {
+fn copyable_entry(title: &str, value: &str) -> Html {
     detail_entry(title, &html! { .copyable.inline { code { (value) } (copy_button(title)) } })
 }

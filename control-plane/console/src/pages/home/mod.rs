@@ -7,7 +7,7 @@ pub(crate) mod slack;
 use axum::Extension;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_proto::v1::{self, Permission};
 
@@ -92,7 +92,7 @@ pub(crate) async fn show_home(
 }
 
 /// Renders a notice if any of the `pending` requests waits for the user's vote.
-fn render_vote_reminder(pending: &[v1::Approval]) -> Markup {
+fn render_vote_reminder(pending: &[v1::Approval]) -> Html {
     let awaiting_vote = pending.iter().filter(|approval| can_vote_now(approval)).count() as u64;
     html! {
         @if awaiting_vote > 0 {
@@ -106,7 +106,7 @@ fn render_vote_reminder(pending: &[v1::Approval]) -> Markup {
 }
 
 /// Renders the heading, the buttons that request access and, for a long list, the search field.
-fn render_toolbar(access: &v1::DescribeAccessReply, search: &str) -> Markup {
+fn render_toolbar(access: &v1::DescribeAccessReply, search: &str) -> Html {
     let can_request_access = access.offers.iter().any(|offer| !offer.emergency);
     let can_break_glass = access.offers.iter().any(|offer| offer.emergency);
     let has_search_field = access.database_count >= SEARCH_DATABASES_MIN || !search.is_empty();
@@ -136,7 +136,7 @@ pub(super) fn render_page_links(
     access: &v1::DescribeAccessReply,
     skip: u32,
     url: impl Fn(&str) -> String,
-) -> Markup {
+) -> Html {
     let end = skip as usize + access.databases.len();
     html! {
         @if access.databases.len() < access.database_count as usize {
@@ -149,7 +149,7 @@ pub(super) fn render_page_links(
     }
 }
 
-fn render_empty_state(user: &SignedInUser, has_nothing: bool) -> Markup {
+fn render_empty_state(user: &SignedInUser, has_nothing: bool) -> Html {
     match (has_nothing, user.is_in_any_group(ADMINS)) {
         (false, _) => view::empty_state(
             "No database matches",
@@ -166,7 +166,7 @@ fn render_empty_state(user: &SignedInUser, has_nothing: bool) -> Markup {
     }
 }
 
-fn render_database(csrf_field: &Markup, access: &v1::DatabaseAccess) -> Markup {
+fn render_database(csrf_field: &Html, access: &v1::DatabaseAccess) -> Html {
     let database = DatabaseRef::new(&access.environment, &access.name);
     let name = html! { span.hidden { " " (database) } };
     html! {
@@ -183,7 +183,7 @@ fn render_database(csrf_field: &Markup, access: &v1::DatabaseAccess) -> Markup {
     }
 }
 
-pub(super) fn render_database_title(access: &v1::DatabaseAccess) -> Markup {
+pub(super) fn render_database_title(access: &v1::DatabaseAccess) -> Html {
     html! {
         header.titled {
             span.tile { (icon(icons::DATABASE)) }
@@ -194,7 +194,7 @@ pub(super) fn render_database_title(access: &v1::DatabaseAccess) -> Markup {
 }
 
 /// Renders the answers of policy to ordinary work, and the tags that are masked.
-pub(super) fn render_permissions(access: &v1::DatabaseAccess) -> Markup {
+pub(super) fn render_permissions(access: &v1::DatabaseAccess) -> Html {
     let answers = [
         ("Read", access.read()),
         ("Export", access.export()),
@@ -219,7 +219,7 @@ pub(super) fn render_permissions(access: &v1::DatabaseAccess) -> Markup {
     }
 }
 
-fn permission_badge(answer: Permission) -> Markup {
+fn permission_badge(answer: Permission) -> Html {
     match answer {
         Permission::Allowed => badge(Tone::Good, "Yes"),
         Permission::SomeTables => badge(Tone::Info, "Some tables"),
@@ -230,7 +230,7 @@ fn permission_badge(answer: Permission) -> Markup {
 }
 
 /// Renders a button that posts a form and returns to the start page.
-fn render_end_button(csrf_field: &Markup, url: &str, id: &str, label: &str) -> Markup {
+fn render_end_button(csrf_field: &Html, url: &str, id: &str, label: &str) -> Html {
     html! {
         form method="post" action=(url) {
             (csrf_field)
@@ -246,7 +246,7 @@ fn render_temporary_access(
     user: &SignedInUser,
     pending: &[v1::Approval],
     slack: &v1::SlackLink,
-) -> Markup {
+) -> Html {
     let active_grants =
         user.principal.temporary.iter().filter(|grant| user.now() < grant.until_micros);
     // Two kinds of pending request are not access that the user waits for. Emergency access is
@@ -286,7 +286,7 @@ fn render_temporary_access(
             }
         }
     };
-    let has_rows = !rows.0.is_empty();
+    let has_rows = !rows.clone().into_string().is_empty();
     let is_slack_linked = !slack.slack_user.is_empty();
 
     html! {
@@ -308,7 +308,7 @@ fn render_temporary_access(
     }
 }
 
-async fn render_agents(user: &SignedInUser) -> PageResult<Markup> {
+async fn render_agents(user: &SignedInUser) -> PageResult<Html> {
     let mut own =
         user.control_plane_client().list_delegations(v1::Empty {}).await?.into_inner().delegations;
     own.retain(|it| it.person == user.principal.id);

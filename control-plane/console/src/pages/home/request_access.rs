@@ -3,7 +3,7 @@
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_model::DurationMs;
 use writ_proto::v1;
@@ -119,7 +119,7 @@ async fn render_form(
 }
 
 /// Renders the list of durations: the usual ones below `longest_ms`, and each offer's longest.
-fn render_duration_select(offers: &[v1::AccessOffer], longest_ms: u64, chosen_ms: u64) -> Markup {
+fn render_duration_select(offers: &[v1::AccessOffer], longest_ms: u64, chosen_ms: u64) -> Html {
     let usual_ms = DURATION_MINUTES.map(|minutes| minutes * 60_000);
     let mut choices_ms: std::collections::BTreeSet<u64> =
         usual_ms.into_iter().filter(|ms| *ms < longest_ms).collect();
@@ -131,7 +131,7 @@ fn render_duration_select(offers: &[v1::AccessOffer], longest_ms: u64, chosen_ms
     view::select("Duration", "duration_ms", &chosen_ms.to_string(), options)
 }
 
-fn render_offer(offer: &v1::AccessOffer, is_chosen: bool) -> Markup {
+fn render_offer(offer: &v1::AccessOffer, is_chosen: bool) -> Html {
     html! {
         label.choice {
             input type="radio" name="group" value=(offer.group) required checked[is_chosen];

@@ -3,7 +3,7 @@
 use axum::Extension;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_proto::v1;
 
 use crate::error::PageResult;
@@ -60,7 +60,7 @@ pub(crate) async fn remove_link(Extension(user): CurrentUser) -> PageResult<Resp
 }
 
 /// Renders the state of a link in one line, at the time `now`.
-pub(super) fn render_status(link: &v1::SlackLink, now: i64) -> Markup {
+pub(super) fn render_status(link: &v1::SlackLink, now: i64) -> Html {
     html! {
         @if link.slack_user.is_empty() { (badge(Tone::Neutral, "Not linked")) }
         @else if now < link.expires_at_micros { (badge(Tone::Good, "Linked")) }

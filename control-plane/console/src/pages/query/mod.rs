@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::extract::{ConnectInfo, Path, Query};
 use axum::response::Response;
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_proto::v1;
 
@@ -49,7 +49,7 @@ pub(crate) struct RunForm {
 }
 
 /// Renders the hidden fields of a form that starts a run. Sending the same form twice starts one run.
-fn run_fields(user: &SignedInUser, database: &DatabaseRef) -> Markup {
+fn run_fields(user: &SignedInUser, database: &DatabaseRef) -> Html {
     html! {
         (user.csrf_field())
         input type="hidden" name="database" value=(database);
@@ -172,7 +172,7 @@ pub(crate) async fn run_script(
 
 /// Renders the ways to start an approved SQL script: a button and a terminal command. Renders
 /// nothing unless `approval` is the user's own granted request for a script.
-pub(super) async fn render_script_start(user: &SignedInUser, approval: &v1::Approval) -> Markup {
+pub(super) async fn render_script_start(user: &SignedInUser, approval: &v1::Approval) -> Html {
     let Some(request) = &approval.request else { return html! {} };
     let is_own_script = request.script().is_some() && request.principal == user.principal.id;
     if !is_own_script || approval.status() != v1::ApprovalStatus::Granted {
@@ -312,7 +312,7 @@ fn choose_database<'a>(
 }
 
 /// Renders the card with the search field for tables, and `table_list` below it.
-fn render_schema_browser(database: &DatabaseRef, search: &str, table_list: &Markup) -> Markup {
+fn render_schema_browser(database: &DatabaseRef, search: &str, table_list: &Html) -> Html {
     html! {
         section.card.schema {
             h2 { "Tables" }
@@ -328,7 +328,7 @@ fn render_schema_browser(database: &DatabaseRef, search: &str, table_list: &Mark
 }
 
 /// Explains that the user cannot query the database that the URL names, or any database.
-fn render_no_database(is_named_in_url: bool) -> Markup {
+fn render_no_database(is_named_in_url: bool) -> Html {
     let advice = "The page is off unless an administrator sets `console_query: true` for an environment, and it needs a database that you may use.";
     let title = if is_named_in_url {
         "You cannot query this database here"
@@ -339,7 +339,7 @@ fn render_no_database(is_named_in_url: bool) -> Markup {
 }
 
 /// Renders the form that switches from the `current` database to another of `databases`.
-fn render_database_switch(current: &DatabaseRef, databases: &[(v1::Database, bool)]) -> Markup {
+fn render_database_switch(current: &DatabaseRef, databases: &[(v1::Database, bool)]) -> Html {
     let names: Vec<String> =
         databases.iter().map(|(entry, _)| DatabaseRef::from(entry).to_string()).collect();
     let options = names.iter().map(|name| (name.as_str(), name.as_str()));
@@ -351,7 +351,7 @@ fn render_database_switch(current: &DatabaseRef, databases: &[(v1::Database, boo
     }
 }
 
-fn render_editor(user: &SignedInUser, database: &DatabaseRef, sql: &str) -> Markup {
+fn render_editor(user: &SignedInUser, database: &DatabaseRef, sql: &str) -> Html {
     html! {
         form.card #editor method="post" action="/query" data-run {
             (run_fields(user, database))

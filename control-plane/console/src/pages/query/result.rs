@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_model::sqlstate;
 use writ_model::text::format_thousands;
 use writ_proto::v1::{self, ApprovalStatus};
@@ -27,7 +27,7 @@ const OBJECT_CHANGES: [&str; 9] =
 pub(super) async fn render_result_and_history(
     user: &SignedInUser,
     run: Option<&Arc<QueryRun>>,
-) -> Markup {
+) -> Html {
     let result = match run {
         Some(run) => render_run(user, run).await,
         None => {
@@ -39,7 +39,7 @@ pub(super) async fn render_result_and_history(
 
 /// Renders a run, which is SQL that the user submitted on the query page: its progress or, once it
 /// has ended, its outcome and the links to its records.
-async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
+async fn render_run(user: &SignedInUser, run: &QueryRun) -> Html {
     let state = run.state();
 
     // `outcome` is `None` while the run continues, and then has its end time and its result.
@@ -86,7 +86,7 @@ async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
 }
 
 /// Renders a run that has not ended, with its approval request while that is pending.
-async fn render_progress(user: &SignedInUser, run: &QueryRun, state: &RunState) -> Markup {
+async fn render_progress(user: &SignedInUser, run: &QueryRun, state: &RunState) -> Html {
     // If the request cannot be loaded, the run is shown as running.
     let mut pending_approval = None;
     if let Some(id) = state.request.clone() {
@@ -132,7 +132,7 @@ async fn render_progress(user: &SignedInUser, run: &QueryRun, state: &RunState) 
     }
 }
 
-fn render_script_request(id: &str) -> Markup {
+fn render_script_request(id: &str) -> Html {
     html! {
         .notice.warning.stack {
             p.state { strong { "The script is waiting for approval." } " Nothing has run." }
@@ -145,7 +145,7 @@ fn render_script(
     user: &SignedInUser,
     run: &QueryRun,
     outcome: &Result<v1::QueryResult, v1::QueryError>,
-) -> Markup {
+) -> Html {
     html! {
         @match outcome {
             Ok(result) => .result-head { p.state { (badge(Tone::Good, "Committed")) " " strong { (Untrusted(&result.command)) } } },
@@ -163,7 +163,7 @@ fn render_script(
     }
 }
 
-fn render_error(error: &v1::QueryError, is_cancelled_by_user: bool) -> Markup {
+fn render_error(error: &v1::QueryError, is_cancelled_by_user: bool) -> Html {
     let (tone, title) = match error.sqlstate.as_str() {
         _ if error.is_outcome_unknown => (Tone::Warning, "The outcome is unknown."),
         CANCELLED if is_cancelled_by_user => (Tone::Neutral, "Cancelled."),
@@ -215,7 +215,7 @@ fn render_success(
     result: &v1::QueryResult,
     state: &RunState,
     micros: i64,
-) -> Markup {
+) -> Html {
     let data = run.data_for(user);
     let was_held = state.request.is_some();
 
@@ -254,7 +254,7 @@ fn render_success(
 
 /// Renders the notes above a result's rows: a reminder about sessions, the masked columns, and the
 /// database's notices.
-fn render_result_notes(result: &v1::QueryResult) -> Markup {
+fn render_result_notes(result: &v1::QueryResult) -> Html {
     let has_columns = !result.columns.is_empty();
     let masked_columns =
         result.masked_columns.iter().map(|name| name.strip_prefix("public.").unwrap_or(name));
@@ -275,7 +275,7 @@ fn render_result_notes(result: &v1::QueryResult) -> Markup {
 }
 
 /// Renders the values that a statement returned, or the reason why they are not shown.
-fn render_data(data: Option<&ResultData>, columns: &[v1::QueryColumn], state: &RunState) -> Markup {
+fn render_data(data: Option<&ResultData>, columns: &[v1::QueryColumn], state: &RunState) -> Html {
     match data {
         Some(ResultData::Rows(rows)) if is_plan(columns) => render_plan(rows),
         Some(ResultData::Rows(rows)) if !columns.is_empty() => render_grid(columns, rows),
@@ -293,7 +293,7 @@ fn render_data(data: Option<&ResultData>, columns: &[v1::QueryColumn], state: &R
 }
 
 /// Renders the rows of an `EXPLAIN` as the lines of one text.
-fn render_plan(rows: &[v1::QueryRow]) -> Markup {
+fn render_plan(rows: &[v1::QueryRow]) -> Html {
     let lines: Vec<&str> =
         rows.iter().flat_map(|row| &row.values).map(v1::QueryValue::text).collect();
     let is_truncated = rows.iter().flat_map(|row| &row.values).any(|value| value.is_truncated);
@@ -308,7 +308,7 @@ fn is_plan(columns: &[v1::QueryColumn]) -> bool {
     matches!(columns, [only] if ["QUERY PLAN", "EXPLAIN"].contains(&only.name.as_str()))
 }
 
-fn render_grid(columns: &[v1::QueryColumn], rows: &[v1::QueryRow]) -> Markup {
+fn render_grid(columns: &[v1::QueryColumn], rows: &[v1::QueryRow]) -> Html {
     html! {
         .scroll.grid role="group" aria-label="Rows" tabindex="0" {
             table {
@@ -323,7 +323,7 @@ fn render_grid(columns: &[v1::QueryColumn], rows: &[v1::QueryRow]) -> Markup {
     }
 }
 
-fn render_value(value: &v1::QueryValue) -> Markup {
+fn render_value(value: &v1::QueryValue) -> Html {
     let Some(text) = &value.text else { return html! { span.null { "NULL" } } };
     html! {
         @if text.len() < FOLDED_VALUE_BYTES_MIN && !text.contains('\n') { (Untrusted(text)) }
@@ -332,7 +332,7 @@ fn render_value(value: &v1::QueryValue) -> Markup {
     }
 }
 
-fn render_history(user: &SignedInUser) -> Markup {
+fn render_history(user: &SignedInUser) -> Html {
     let runs = user.session.queries.lock().runs();
 
     html! {
@@ -355,7 +355,7 @@ fn render_history(user: &SignedInUser) -> Markup {
 }
 
 /// Renders how far a run has come, or how it ended.
-fn render_state_badge(state: &RunState) -> Markup {
+fn render_state_badge(state: &RunState) -> Html {
     let Some((_, outcome)) = &state.outcome else {
         if state.request.is_some() {
             return badge(Tone::Warning, "Held");

@@ -1,6 +1,6 @@
 //! The schema browser, and approved templates as forms.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_model::engine::DatabaseEngine;
 use writ_proto::v1;
 
@@ -26,7 +26,7 @@ pub(super) fn render_tables(
     user: &SignedInUser,
     database: &v1::Database,
     schema: &PageResult<v1::QuerySchema>,
-) -> Markup {
+) -> Html {
     let schema = match schema {
         Ok(schema) => schema,
         Err(error) => return error.render_notice(),
@@ -49,7 +49,7 @@ pub(super) fn render_tables(
 
 /// Renders a table of the schema browser: its columns, and a button that selects its first rows.
 /// `hides_schema` leaves the schema out of the displayed name.
-fn render_table(table: &v1::SchemaTable, engine: DatabaseEngine, hides_schema: bool) -> Markup {
+fn render_table(table: &v1::SchemaTable, engine: DatabaseEngine, hides_schema: bool) -> Html {
     let name = html! {
         @if !hides_schema { (Untrusted(&table.schema)) "." }
         (Untrusted(&table.name))
@@ -101,7 +101,7 @@ pub(super) fn render_templates(
     user: &SignedInUser,
     database: &DatabaseRef,
     templates: &[v1::SchemaTemplate],
-) -> Markup {
+) -> Html {
     if templates.is_empty() {
         return html! {};
     }
@@ -120,7 +120,7 @@ pub(super) fn render_templates(
 }
 
 /// Renders the form that asks for a template's parameters and runs it.
-fn render_template_form(template: &v1::SchemaTemplate, hidden_fields: &Markup) -> Markup {
+fn render_template_form(template: &v1::SchemaTemplate, hidden_fields: &Html) -> Html {
     html! {
         form.stack method="post" action="/query/template" data-run {
             (hidden_fields)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_model::approval::deployment::{
     ACCESS_WARNING, COMMAND_SUCCEEDED, GUARD_WARNING, RecordedQuery, RequestedDeployment,
 };
@@ -20,7 +20,7 @@ const STATEMENT_CHARS_MAX: usize = 160;
 /// The most statements that the page lists.
 pub(super) const STATEMENTS_MAX: usize = 200;
 
-pub(super) fn render_request(deployment: &RequestedDeployment) -> Markup {
+pub(super) fn render_request(deployment: &RequestedDeployment) -> Html {
     html! {
         h3 { "Access" }
         p class={ "notice " (Tone::Warning.css_class()) } { (ACCESS_WARNING) }
@@ -81,7 +81,7 @@ pub(super) fn render_report_and_statements(
     user: &SignedInUser,
     approval: &v1::Approval,
     statements: Option<PageResult<Vec<LakeRow>>>,
-) -> Markup {
+) -> Html {
     let Some(run) = approval.deployment_run() else { return html! {} };
     let is_running = run.ended_at.is_none();
     let audit_url = query_url("/audit", &[("delegation", &approval.id)]);
@@ -133,7 +133,7 @@ pub(super) fn render_report_and_statements(
 }
 
 /// Renders the statements that a deployment has run, each with its result.
-fn render_statement_table(approval: &v1::Approval, rows: &[LakeRow]) -> Markup {
+fn render_statement_table(approval: &v1::Approval, rows: &[LakeRow]) -> Html {
     let remarks = annotate_uncommitted(approval, rows);
     let table_rows = html! {
         @for (position, row) in rows.iter().enumerate() {
@@ -166,7 +166,7 @@ fn to_recorded_query(row: &LakeRow) -> RecordedQuery<'_> {
     RecordedQuery { session, text, command_tag, sqlstate }
 }
 
-fn render_statement_result(row: &LakeRow, remark: Option<&str>) -> Markup {
+fn render_statement_result(row: &LakeRow, remark: Option<&str>) -> Html {
     match (remark, row.text("sqlstate"), row.text("command_tag")) {
         (Some(remark), ..) => badge(Tone::Warning, remark),
         (None, "", "") => html! { "No result" },

@@ -1,6 +1,6 @@
 //! The facts about a request, in the order in which an approver needs them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_proto::v1;
 
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted};
@@ -16,7 +16,7 @@ pub(super) const MEASURED_SECTIONS: [&str; 3] = ["Copies", "Dry run", "Limit"];
 const COLUMNS_MAX: usize = 50;
 
 /// Renders what an approver needs besides the SQL: the reason, and the measured or expected effect.
-pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Markup {
+pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Html {
     let sections = request.impact().map(|impact| impact.sections()).unwrap_or_default();
     let measured_sections = sections.iter().filter(|(title, _)| MEASURED_SECTIONS.contains(title));
     let reason_label =
@@ -46,7 +46,7 @@ pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalReque
 }
 
 /// Renders the entries with the purpose that the requester has stated. Empty ones are omitted.
-fn render_stated_purpose(request: &v1::ApprovalRequest) -> Markup {
+fn render_stated_purpose(request: &v1::ApprovalRequest) -> Html {
     // An agent's delegation acts for a person. A delegation that acts for nobody is a deployment.
     let is_from_deployment = request.on_behalf_of.is_empty() && !request.delegation.is_empty();
     let comments = writ_model::approval::leading_comments(&request.statement_text);
@@ -68,7 +68,7 @@ fn render_stated_purpose(request: &v1::ApprovalRequest) -> Markup {
 }
 
 /// Renders the entries that point out the risks of a request. Empty ones are omitted.
-fn render_risks(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Markup {
+fn render_risks(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Html {
     html! {
         @if approval.sessions_waiting > 1 {
             @let warning = format!(
@@ -88,7 +88,7 @@ fn render_risks(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Marku
 pub(super) fn render_request_details(
     approval: &v1::Approval,
     request: &v1::ApprovalRequest,
-) -> Markup {
+) -> Html {
     let is_emergency = request.access.as_ref().is_some_and(|access| access.emergency);
     let needs_confirmation = !approval.confirmer.is_empty();
 
@@ -118,7 +118,7 @@ pub(super) fn render_request_details(
 }
 
 /// Renders the requester, and the name and the address of its client if they are known.
-fn render_requester(request: &v1::ApprovalRequest) -> Markup {
+fn render_requester(request: &v1::ApprovalRequest) -> Html {
     let client = [&request.application_name, &request.client_address];
     html! {
         (text::render_actor(&request.principal, &request.on_behalf_of.join(",")))
@@ -131,7 +131,7 @@ fn render_requester(request: &v1::ApprovalRequest) -> Markup {
 }
 
 /// Renders the person who must confirm the request, or who has confirmed it.
-fn render_confirmation(approval: &v1::Approval) -> Markup {
+fn render_confirmation(approval: &v1::Approval) -> Html {
     html! {
         @if approval.confirmed_at_micros == 0 {
             "Needed from " (PrincipalName(&approval.confirmer))
@@ -144,7 +144,7 @@ fn render_confirmation(approval: &v1::Approval) -> Markup {
 }
 
 /// Renders the approvals that the request needs, step by step, and then the votes so far.
-fn render_approvers(request: &v1::ApprovalRequest, votes: &[v1::Vote]) -> Markup {
+fn render_approvers(request: &v1::ApprovalRequest, votes: &[v1::Vote]) -> Html {
     html! {
         @if request.quorum == 0 {
             "None needed"
@@ -171,7 +171,7 @@ fn render_approvers(request: &v1::ApprovalRequest, votes: &[v1::Vote]) -> Markup
 
 /// Renders the configuration change that the request `id` asks for: its actions, the settings that
 /// it changes, and its change to the policy.
-pub(super) fn render_config_change(id: &str, change: &v1::ConfigChange) -> Markup {
+pub(super) fn render_config_change(id: &str, change: &v1::ConfigChange) -> Html {
     let values_by_object = change.values.chunk_by(|left, right| left.object == right.object);
 
     html! {
@@ -221,7 +221,7 @@ fn diff_line_class(line: &str) -> &'static str {
     }
 }
 
-fn render_sensitive_columns(request: &v1::ApprovalRequest) -> Markup {
+fn render_sensitive_columns(request: &v1::ApprovalRequest) -> Html {
     let sensitive: Vec<_> =
         request.columns.iter().filter(|column| !column.tag.is_empty()).collect();
     html! {

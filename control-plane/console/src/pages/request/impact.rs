@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_model::approval::impact::{Impact, WriteCause, display_name};
 use writ_proto::v1;
 
@@ -25,7 +25,7 @@ const COLUMNS_MAX: usize = 4;
 /// The query for the users of a request's tables. One query serves all updates of the page.
 pub(crate) struct RecentUsersLookup {
     request_id: String,
-    list: Shared<BoxFuture<'static, Option<Markup>>>,
+    list: Shared<BoxFuture<'static, Option<Html>>>,
 }
 
 /// The graph of an impact report.
@@ -95,7 +95,7 @@ impl LineageGraph {
 }
 
 /// Renders a template's terms and the impact report. `users` is the result of [`render_recent_table_users`].
-pub(super) fn render_report(request: &v1::ApprovalRequest, users: Option<&Markup>) -> Markup {
+pub(super) fn render_report(request: &v1::ApprovalRequest, users: Option<&Html>) -> Html {
     html! {
         @if let Some(template) = &request.template {
             h3 { "Template " code { (Excerpt(&template.name, 60)) } }
@@ -125,7 +125,7 @@ pub(super) fn render_report(request: &v1::ApprovalRequest, users: Option<&Markup
 pub(super) async fn render_recent_table_users(
     user: &SignedInUser,
     approval: &v1::Approval,
-) -> Option<Markup> {
+) -> Option<Html> {
     // A request that writes no table has no such query.
     let request = approval.request.as_ref();
     let Some(query) = request.and_then(v1::ApprovalRequest::recent_table_users_query) else {
@@ -160,7 +160,7 @@ fn start_users_lookup(request_id: &str, query: String, user: SignedInUser) -> Re
     RecentUsersLookup { request_id: request_id.to_owned(), list }
 }
 
-async fn query_and_render_users(user: &SignedInUser, query: String) -> PageResult<Markup> {
+async fn query_and_render_users(user: &SignedInUser, query: String) -> PageResult<Html> {
     let mut lake = user.lake_session().await?;
     let rows = lake.query_rows(query).await?;
     Ok(html! {

@@ -9,7 +9,7 @@ use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Form};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
@@ -222,7 +222,7 @@ fn is_outcome_known(
 }
 
 /// Renders the notice that explains why the user's vote was refused.
-fn render_vote_refusal(error: &PageError) -> Markup {
+fn render_vote_refusal(error: &PageError) -> Html {
     html! {
         p.notice.bad role="alert" {
             strong { "Your vote was not counted. " } (Message(&error.message))
@@ -234,8 +234,8 @@ fn render_vote_refusal(error: &PageError) -> Markup {
 fn render_subject_and_facts(
     approval: &v1::Approval,
     request: &v1::ApprovalRequest,
-    table_users: Option<&Markup>,
-) -> Markup {
+    table_users: Option<&Html>,
+) -> Html {
     html! {
         (render_subject(&approval.id, request))
         (live_region("effect", &details::render_effect(approval, request)))
@@ -246,11 +246,11 @@ fn render_subject_and_facts(
 
 /// Renders the region with the vote form, which is empty unless the user can vote now.
 fn render_decision(
-    csrf_field: &Markup,
+    csrf_field: &Html,
     approval: &v1::Approval,
     request: &v1::ApprovalRequest,
     vote_url: &str,
-) -> Markup {
+) -> Html {
     if !can_vote_now(approval) {
         return live_region("decision", &html! {});
     }
@@ -277,7 +277,7 @@ fn is_deployment_active(approval: &v1::Approval, now: i64) -> bool {
 }
 
 /// Renders what the request `id` asks for: SQL, a deployment or a configuration change.
-fn render_subject(id: &str, request: &v1::ApprovalRequest) -> Markup {
+fn render_subject(id: &str, request: &v1::ApprovalRequest) -> Html {
     html! {
         @if request.has_statement() { (sql_block(&request.statement_text)) }
         @if let Some(script) = request.script() {
@@ -294,7 +294,7 @@ fn render_subject(id: &str, request: &v1::ApprovalRequest) -> Markup {
     }
 }
 
-fn render_head(approval: &v1::Approval, now: i64) -> Markup {
+fn render_head(approval: &v1::Approval, now: i64) -> Html {
     let is_pending = approval.status() == ApprovalStatus::Pending;
     html! {
         header.titled.request-head {
@@ -314,11 +314,11 @@ fn render_head(approval: &v1::Approval, now: i64) -> Markup {
 
 /// Renders the forms that approve or confirm a request and that deny it. Both post to `url`.
 fn vote_form(
-    csrf_field: &Markup,
+    csrf_field: &Html,
     approval: &v1::Approval,
     request: &v1::ApprovalRequest,
     url: &str,
-) -> Markup {
+) -> Html {
     let is_confirmation = approval.awaits_confirmation();
     let (vote, label) =
         if is_confirmation { ("confirm", "Confirm: ") } else { ("approve", "Approve: ") };
@@ -355,7 +355,7 @@ fn vote_form(
 }
 
 /// Renders the collapsed form that denies a request with a reason. It posts to `url`.
-fn render_denial_form(csrf_field: &Markup, url: &str) -> Markup {
+fn render_denial_form(csrf_field: &Html, url: &str) -> Html {
     html! {
         details {
             summary.button { "Deny…" }
@@ -373,7 +373,7 @@ fn render_denial_form(csrf_field: &Markup, url: &str) -> Markup {
 }
 
 /// Tells the voter what follows a confirmation or an approval.
-fn render_vote_hint(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Markup {
+fn render_vote_hint(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Html {
     let has_row_limit = request.impact().is_some_and(|impact| impact.has_row_limit());
     html! {
         p.hint {
@@ -397,7 +397,7 @@ fn render_vote_hint(approval: &v1::Approval, request: &v1::ApprovalRequest) -> M
 }
 
 /// Tells an approver what happens after the vote. That depends on the kind of request.
-fn describe_approval_effect(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Markup {
+fn describe_approval_effect(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Html {
     html! {
         @if approval.awaits_review() {
             "The access started without an approval. Denying it also ends the access."

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use writ_model::approval::script::ScriptStatus;
 use writ_proto::v1::{self, ApprovalStatus};
 
@@ -195,8 +195,8 @@ pub(super) fn render_outcome(
     user: &SignedInUser,
     approval: &v1::Approval,
     executed_statements: Option<PageResult<Vec<LakeRow>>>,
-    script_start: &Markup,
-) -> Markup {
+    script_start: &Html,
+) -> Html {
     // A script that has started describes its own outcome.
     let (tone, title, status_detail) = status_summary(user, approval);
     let script_outcome = approval.script_outcome();
@@ -245,7 +245,7 @@ pub(super) fn render_outcome(
 }
 
 /// Renders a vote as a sentence.
-fn render_vote(vote: &v1::Vote) -> Markup {
+fn render_vote(vote: &v1::Vote) -> Html {
     html! {
         p {
             (PrincipalName(&vote.approver))
@@ -257,7 +257,7 @@ fn render_vote(vote: &v1::Vote) -> Markup {
 }
 
 /// Renders the result of a statement, with a link to its audit record.
-fn render_executed_statement(row: &LakeRow) -> Markup {
+fn render_executed_statement(row: &LakeRow) -> Html {
     html! {
         p {
             (crate::pages::audit::statement::render_result(row)) " "

@@ -1,6 +1,6 @@
 //! Tests the exchange against the example in RFC 7677, a real client, and malicious clients.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use postgres_protocol::password::scram_sha_256;
 use proptest::prelude::*;

@@ -112,9 +112,8 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
     ) -> Option<Result<Arc<PostgresDecision>, Arc<PostgresDecision>>> {
         let of_users = |oid: &u32| *oid >= FIRST_USER_OID;
         // The OIDs follow a two-byte count.
-        let oids = self.types.get(2..).unwrap_or_default().chunks_exact(4);
-        let oids = oids.filter_map(|oid| oid.try_into().ok());
-        let mut types = oids.map(u32::from_be_bytes).filter(of_users);
+        let (oids, _) = self.types.get(2..).unwrap_or_default().as_chunks();
+        let mut types = oids.iter().copied().map(u32::from_be_bytes).filter(of_users);
         if let Some(name) = session.gate.find_type_with_code(&mut types) {
             // E2: the SQL does not show that this code runs.
             let what = format!(
