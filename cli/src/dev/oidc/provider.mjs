@@ -8,9 +8,12 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
 import Provider from "oidc-provider";
+import { createMemoryAdapter } from "oidc-provider/lib/adapters/memory_adapter.js";
 
 const issuer = process.argv[2];
 const cookieKeys = [randomUUID()];
+// A rotation creates a new provider, which must keep the logins.
+const adapter = createMemoryAdapter();
 const SCOPES = "openid email profile groups offline_access";
 const DAY = 24 * 60 * 60;
 
@@ -42,6 +45,7 @@ function createProvider() {
   const key = generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey.export({ format: "jwk" });
   const show = (title, body) => (context, ...values) => { context.body = page(title, body(...values)); };
   return new Provider(issuer, {
+    adapter,
     jwks: { keys: [{ ...key, kid: randomUUID() }] },
     cookies: { keys: cookieKeys },
     clients: [{
