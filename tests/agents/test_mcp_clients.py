@@ -87,7 +87,7 @@ def test_the_conformance_suite_passes(dev, conformance):
     dev.spawn("with-token", "node", PROGRAMS / "with_token.mjs", port)
     until("the proxy", lambda: socket.create_connection(("127.0.0.1", port)).close() or True, ignore=OSError)
     for scenario in CONFORMANCE_SCENARIOS:
-        run = dev.run([conformance / "node", conformance / "conformance", "server", "--url", f"http://127.0.0.1:{port}/mcp", "--scenario", scenario])
+        run = dev.run(["node", conformance / "conformance", "server", "--url", f"http://127.0.0.1:{port}/mcp", "--scenario", scenario])
         assert re.search(r"Passed: ([1-9]\d*)/\1, 0 failed, 0 warnings", run.stdout), run.stdout
 
 

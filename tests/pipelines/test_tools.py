@@ -41,7 +41,7 @@ login = "postgresql://{PGUSER}:{PGPASSWORD}@{PGHOST}:{PGPORT}/shop".format(**os.
 pipeline = dlt.pipeline("floors", pipelines_dir="dlt", destination=dlt.destinations.postgres(login), dataset_name="marts")
 rows = [{"id": number, "email": f"floor{number}@example.com", "rooms": [{"size": number}]} for number in range(5)]
 pipeline.run(rows, table_name="replaced", write_disposition="replace")
-pipeline.run(rows, table_name="merged", write_disposition="merge", primary_key="id")
+pipeline.run(rows, table_name="upserted", write_disposition="merge", primary_key="id")
 """
 PANDAS_SCRIPT = """
 import os, pandas, sqlalchemy
@@ -99,7 +99,7 @@ def test_dbt_compares_stored_pseudonyms_with_their_source(shop, tmp_path):
 def test_dlt_replaces_and_merges(shop, tmp_path):
     for _ in range(2):
         run_job(shop.dev, tmp_path, "marts", "python", "-c", DLT_SCRIPT)
-        assert len(shop.analyst_reads("SELECT * FROM marts.merged JOIN marts.replaced USING (id)")) == 5
+        assert len(shop.analyst_reads("SELECT * FROM marts.upserted JOIN marts.replaced USING (id)")) == 5
 
 
 @pytest.mark.parametrize("service", SCHEMAS)
