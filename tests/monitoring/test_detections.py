@@ -124,6 +124,7 @@ def test_a_copy_of_sensitive_data_and_its_new_column(dev):
              "CREATE TABLE leads AS SELECT id, email FROM customers", "INSERT INTO leads VALUES (0, 'new@example.com') RETURNING email",
              "BEGIN", "CREATE TABLE notes (note text, owner text REFERENCES customers (email))",
              "INSERT INTO notes SELECT ssn FROM customers WHERE id = 1", "COMMIT")
+    dev.psql("ADMIN", "CREATE TABLE imported AS SELECT 'ann' || n || '@example.com' AS email FROM generate_series(1, 50) n")
     copy = "AS SELECT email FROM customers"
     dev.psql("ADMIN", f"CREATE TEMP TABLE first (); CREATE TABLE second {copy}", f'CREATE TABLE "x.customers" {copy}',
              f"BEGIN; CREATE TABLE kept {copy}; COMMIT; SELECT 1 / 0", f"CREATE TABLE leads {copy}", stop=False, check=False)
@@ -131,7 +132,10 @@ def test_a_copy_of_sensitive_data_and_its_new_column(dev):
     found = sorted(re.fullmatch("user:ada copied sensitive data to the new table (.*) in shop: customers.(.*)", it).groups()
                    for it in findings(dev, "sensitive-data-copied"))
     assert found == [("kept", "email"), ("leads", "email"), ("notes", "ssn"), ("second", "email"), ("x.customers", "email")]
-    until("the new column", lambda: "leads in shop has new sensitive data: email (pii.email)" in findings(dev, "new-sensitive-column"))
+
+    # The tables that were copied through Writ have inherited their tags, and are no news.
+    until("the new column", lambda: "imported in shop has new sensitive data: email (pii.email)" in findings(dev, "new-sensitive-column"))
+    assert not [it for it in findings(dev, "new-sensitive-column") if it.startswith("leads ")]
 
 
 def test_a_direct_connection(dev):

@@ -24,7 +24,8 @@ pytestmark = pytest.mark.timeout(600)
 CUSTOMERS = (1, 2, 3)
 COLUMNS = ("email", "ssn", "card_number")
 CARDS = ("4111111111111111", "5555555555554444", "4012888888881881", "378282246310005")
-STATEMENTS_PER_FORMAT = 80
+# Most of a developer's statements compute on masks and are refused, so the control needs more of them.
+STATEMENTS_PER_FORMAT = {"ADMIN": 80, "DEVELOPER": 200}
 ITEMS = ["{t}.{c}", "{t}.{c}", "{t}.{c} AS other", "{t}.{c} AS {d}", "({t}.{c})", "upper({t}.{c})", "upper({t}.{c}) AS {c}",
          "concat({t}.full_name, ' ', {t}.{c})", "coalesce({t}.{c}, {t}.{d})", "CASE WHEN {t}.id = 2 THEN {t}.{c} END", "length({t}.{c})",
          "CAST({t}.{c} AS char(100))", "(SELECT {c} FROM customers WHERE id = 3)", "{t}.id", "{t}.full_name", "'none' AS {c}", "{t}.*"]
@@ -136,7 +137,7 @@ def test_the_same_holds_on_mysql_8(new_dev, pytestconfig):
     wait_until_classified(dev, "app", *(f"app.customers.{it}" for it in COLUMNS))
 
     def wait_for_last_statement(dev):
-        last = f"mark_mysql_developer_true_{STATEMENTS_PER_FORMAT - 1}"
+        last = f"mark_mysql_developer_true_{STATEMENTS_PER_FORMAT['DEVELOPER'] - 1}"
         until("the lake", lambda: dev.lake(f"SELECT 1 FROM statements WHERE statement_text LIKE '%{last}%'"), interval=0.3)
 
     check_random_statements(dev, "mysql", pytestconfig.getoption("seed"), wait_for_last_statement)
@@ -149,7 +150,7 @@ def check_random_statements(dev, engine, seed, wait_for_lake):
     replies, texts = {}, {}
     for who, is_binary in itertools.product(("ADMIN", "DEVELOPER"), (False, True)):
         run = connect(dev, who)
-        for number in range(STATEMENTS_PER_FORMAT):
+        for number in range(STATEMENTS_PER_FORMAT[who]):
             marker = f"mark_{engine}_{who}_{is_binary}_{number}".lower()
             texts[marker] = random_statement(choose, engine, marker) if number else PLAIN_READ.format(marker)
             replies[marker] = run(texts[marker], is_binary).lower()

@@ -122,6 +122,7 @@ def cookbook(page, site):
     shows(ada, "writ policy sees user:dana shop", "pii.salary")
     ada.output(inline(page, "writ identities add user:sam --group support"))
     ada.output("writ identities add user:ivy --group interns && writ identities add user:pia --group pricing")
+    ada.output("writ identities add user:anna --group analysts")
     (ada.home / "policies").mkdir()
     ada.output(inline(page, "writ policy snapshot policies/"))
     recipes = re.findall(r"```cedar\n(.*?)```.*?```yaml\n(.*?)```", page.text, re.S)

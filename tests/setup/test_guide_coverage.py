@@ -14,6 +14,7 @@ NOT_RUN = {
     "guides/managed-databases": "It needs a cloud account or Vault. See credentials/.",
     "guides/object-lock": "It needs an S3 server. lake/test_object_lock.py applies its configuration to MinIO.",
     "guides/other-engines": "It needs an S3 server. lake/test_other_engines.py runs its programs.",
+    "guides/pipelines": "It uses the sample shop of writ dev, and needs dbt and MLflow. See pipelines/test_guide.py.",
     "guides/query-page": "It needs a browser. See console/test_query_page.py.",
     "guides/regions": "Its commands start their own cluster with deploy/regions. See e2e/test_regions.py.",
     "guides/tracing": "It has settings, but no commands. See e2e/test_tracing.py.",

@@ -263,7 +263,7 @@ pub async fn fill(lake: &Lake) {
 }
 
 /// Returns the name, SQL and complete expected result of each built-in question.
-pub fn expected_answers() -> [(&'static str, String, &'static [&'static str]); 25] {
+pub fn expected_answers() -> [(&'static str, String, &'static [&'static str]); 26] {
     ANSWERS.map(|(name, values, expected)| {
         let mut pairs: Vec<(&str, &str)> = vec![("since", "2026-03-01")];
         pairs.extend(values.iter().map(|value| value.split_once('=').expect("a pair")));
@@ -274,7 +274,7 @@ pub fn expected_answers() -> [(&'static str, String, &'static [&'static str]); 2
 }
 
 /// The name, arguments and complete expected result of each question.
-const ANSWERS: [(&str, &[&str], &[&str]); 25] = [
+const ANSWERS: [(&str, &[&str], &[&str]); 26] = [
     (
         "readers",
         &["table=customers", "column=ssn"],
@@ -349,6 +349,8 @@ const ANSWERS: [(&str, &[&str], &[&str]); 25] = [
     ("hours", &[], &["user:lee|prod|shop|1|2026-03-03T23:00:00Z|2026-03-03T23:00:00Z"]),
     ("dormant", &[], &[r#"user:idle|["dev"]|2025-05-07T00:00:00Z|"#]),
     ("agents", &[], &["agent:bot|user:dana|shop|1|0|2026-03-03T10:00:00Z"]),
+    // None of the unmasked reads belongs to a run. `tests/pipelines` has one that does.
+    ("runs", &[], &[]),
     (
         "addresses",
         &[],
