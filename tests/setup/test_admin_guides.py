@@ -288,6 +288,13 @@ def siem(page, site):
         with second_terminal(forwarder, line + options), syslog.accept()[0] as connection:
             assert b"FROM customers" in connection.makefile("rb").read()
 
+    site("dana").output("writ run --job weekly-report -- true")
+    catalog = Receiver(tls=tls)
+    line, _ = page.take("openlineage", {"lineage.example.org": f"127.0.0.1:{catalog.server_port}"})
+    with second_terminal(forwarder, line + options) as (process, output):
+        until("the run's events", lambda: "weekly-report" in str(catalog.requests) or process.poll() is not None)
+        assert "weekly-report" in str(catalog.requests), output()
+
 
 def key_rotation(page, site):
     old_login = f"WRIT_TOKEN={site('dana').output('writ token print')} writ whoami"
