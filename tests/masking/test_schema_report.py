@@ -289,4 +289,5 @@ def test_the_guides_statement_lets_the_roles_list_spatial_columns(dev, with_role
 
     guide = (pathlib.Path(__file__).parents[2] / "docs/guides/database-roles.md").read_text(encoding="utf-8")
     dev.as_superuser(re.search(r"### PostGIS.*?```sql(.*?)```", guide, re.S)[1])
-    until("the layer", lambda: dev.psql("ANALYST", layers) == "zones" and "geometry_columns" not in harden(dev, "--check").stderr, interval=0.5)
+    until("the layer", lambda: dev.psql("ANALYST", layers) == "zones" and "geometry_columns" not in harden(dev, "--check").stderr, interval=0.5,
+          ignore=AssertionError)  # A read that overlaps the redefinition gets 08007.
