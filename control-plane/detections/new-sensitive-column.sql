@@ -7,7 +7,7 @@
 -- The edges found sensitive data in a column that their earlier reports did not list as sensitive. A database's first report is
 -- not compared with anything. A copy that has inherited its tags is not reported.
 WITH events AS (
-    -- Several control plane nodes can record the same event. A long report has several events.
+    -- An event has the columns that have changed. Several control plane nodes can record it. A long report has several events.
     SELECT event_seq, payload, min(time) AS time, min(lake_index) AS lake_index, payload::jsonb ->> 'database' AS database,
         payload::jsonb ->> 'is_continuation' IS NULL AS starts_report
     FROM control_events
@@ -17,11 +17,11 @@ WITH events AS (
     SELECT *, sum(CASE WHEN starts_report THEN 1 ELSE 0 END) OVER (PARTITION BY database ORDER BY event_seq) AS report
     FROM events
 ), latest AS (
-    SELECT database, min(report) AS report FROM reports WHERE lake_index BETWEEN :first_record AND :last_record GROUP BY database
+    SELECT DISTINCT database FROM reports WHERE lake_index BETWEEN :first_record AND :last_record
 ), entries AS (
     SELECT r.database, r.report, r.time, r.lake_index, jsonb_array_elements(r.payload::jsonb -> 'columns') AS entry
     FROM reports r JOIN latest l ON l.database = r.database
-    WHERE r.report >= l.report - 3 AND r.lake_index <= :last_record
+    WHERE r.lake_index <= :last_record
 ), sensitive AS (
     SELECT database, entry -> 'column' ->> 'schema' AS schema_name, entry -> 'column' ->> 'relation' AS relation_name,
         entry -> 'column' ->> 'column' AS column_name, max(entry ->> 'tag') AS tag,

@@ -105,9 +105,14 @@ pub enum Event {
     DatabaseRemoved {
         name: DatabaseKey,
     },
+    /// An edge's report differs from the previous one.
     ClassificationDetected {
         database: DatabaseKey,
+        /// The columns that are new, or classified differently.
         columns: Vec<ColumnClassification>,
+        /// The columns that no longer exist, in sorted order.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        removed: Vec<ColumnRef>,
         /// True if `columns` continues the previous event's list. A large database needs several
         /// events.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -3,7 +3,7 @@
 mod deployment;
 
 use writ_control_core::{
-    ChainError, Command, EVENT_BYTES_MAX, EventHash, NodeKind, Refusal, Submission, chain_events,
+    ChainError, Command, EVENT_BYTES_MAX, Event, EventHash, NodeKind, Refusal, Submission, chain_events,
     databases, decide, fleet,
 };
 use writ_model::ColumnRef;
@@ -35,6 +35,29 @@ fn report(columns: Vec<ColumnClassification>) -> Command {
         database: "shop".parse().expect("id"),
         columns,
     })
+}
+
+#[test]
+fn a_report_logs_only_its_differences() {
+    let mut world = World::new();
+    let first = vec![detected("a", None), detected("b", None), detected("c", None)];
+    world.ok(node("edge-1"), report(first));
+
+    let changed = vec![detected("b", Some("pii.email")), detected("d", None)];
+    let second = [vec![detected("a", None)], changed.clone()].concat();
+    let events = world.ok(node("edge-1"), report(second.clone()));
+
+    let database = "shop".parse().expect("id");
+    let stored = world.state.classifications.get(&database).expect("classified");
+    assert_eq!(*stored.detected, second);
+
+    let expected = Event::ClassificationDetected {
+        database,
+        columns: changed,
+        removed: vec![column("c")],
+        is_continuation: false,
+    };
+    assert_eq!(events, [expected]);
 }
 
 #[test]

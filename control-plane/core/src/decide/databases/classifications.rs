@@ -1,6 +1,6 @@
 //! Decides the classifications that edges detect, and manual overrides.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text::{TRUSTED_TEXT, UNTRUSTED_TEXT, is_text_trust_tag};
@@ -19,6 +19,8 @@ const CLASSIFIED_COLUMNS_MAX: usize = 200_000;
 /// The maximum serialized size of the columns in one event, in bytes. The rest go into further
 /// events.
 const CLASSIFICATION_BYTES_PER_EVENT: usize = 4 * 1024 * 1024;
+/// The maximum number of removed columns in one event. With the longest names, that is about 4 MB.
+const REMOVED_COLUMNS_PER_EVENT_MAX: usize = 5_000;
 /// The maximum length of a schema, relation or column name, in bytes. MySQL allows 64 characters of
 /// four bytes; PostgreSQL allows 63 bytes.
 const COLUMN_NAME_BYTES_MAX: usize = 256;
@@ -29,7 +31,7 @@ const TYPO_SIMILARITY_MIN: f64 = 0.85;
 const TAG_TYPO_DISTANCE_MAX: usize = 2;
 
 /// Handles an edge's report on which columns of the database `key` it found to be sensitive, and returns the events to
-/// log. The report replaces the previous one.
+/// log. The report replaces the previous one, and the events have only the differences.
 pub(super) fn decide_detection_report(
     state: &ControlState,
     key: &DatabaseKey,
@@ -57,21 +59,23 @@ pub(super) fn decide_detection_report(
     reported.sort_by(|left, right| left.column.cmp(&right.column));
     reported.dedup_by(|left, right| left.column == right.column);
 
-    // Edges report repeatedly, from different samples of the data. Each logged report makes a new
-    // configuration version for all edges, so an equivalent one is not logged.
-    if let Some(stored) = state.classifications.get(key)
-        && is_equivalent_report(stored, &reported)
-    {
-        return Ok(Vec::new());
+    let stored = state.classifications.get(key).cloned().unwrap_or_default();
+    let mut removed = Vec::new();
+    for ColumnClassification { column, .. } in stored.detected.iter() {
+        if reported.binary_search_by(|it| it.column.cmp(column)).is_err() {
+            removed.push(column.clone());
+        }
     }
 
-    Ok(split_report_into_events(key, reported))
-}
-
-/// Returns true if the sorted columns in `reported` are equivalent to the stored detections.
-fn is_equivalent_report(stored: &ClassifiedColumns, reported: &[ColumnClassification]) -> bool {
-    let mut pairs = stored.detected.iter().zip(reported);
-    stored.detected.len() == reported.len() && pairs.all(|(old, new)| old.is_equivalent_to(new))
+    // Edges report repeatedly, from different samples of the data. Each logged report makes a new
+    // configuration version for all edges, so an equivalent one is not logged.
+    reported.retain(|new| {
+        !stored.find_detected(&new.column).is_some_and(|old| old.is_equivalent_to(new))
+    });
+    if reported.is_empty() && removed.is_empty() && state.classifications.contains_key(key) {
+        return Ok(Vec::new());
+    }
+    Ok(split_report_into_events(key, reported, &removed))
 }
 
 /// Returns the events that bring back the column tags that a restore from a backup has lost.
@@ -134,13 +138,7 @@ fn adopt_detected_tags(
         }
     }
 
-    // A report replaces all detected tags, so it must include the stored ones. The node's entries
-    // come last, and so take precedence.
-    let mut merged: BTreeMap<ColumnRef, ColumnClassification> = BTreeMap::new();
-    for entry in stored.detected.iter().cloned().chain(detected) {
-        merged.insert(entry.column.clone(), entry);
-    }
-    events.extend(split_report_into_events(database, merged.into_values().collect()));
+    events.extend(split_report_into_events(database, detected, &[]));
     events
 }
 
@@ -149,6 +147,7 @@ fn adopt_detected_tags(
 fn split_report_into_events(
     database: &DatabaseKey,
     columns: Vec<ColumnClassification>,
+    removed: &[ColumnRef],
 ) -> Vec<Event> {
     // Each part takes columns until it would exceed the limit, but takes at least one.
     let mut parts = Vec::new();
@@ -167,12 +166,15 @@ fn split_report_into_events(
     }
     parts.push(part);
 
-    // The first event replaces the stored list, and the others add to it.
+    let removed_parts: Vec<&[ColumnRef]> = removed.chunks(REMOVED_COLUMNS_PER_EVENT_MAX).collect();
+    parts.resize_with(parts.len().max(removed_parts.len()), Vec::new);
+
     let mut events = Vec::new();
     for (index, columns) in parts.into_iter().enumerate() {
         events.push(Event::ClassificationDetected {
             database: database.clone(),
             columns,
+            removed: removed_parts.get(index).copied().unwrap_or_default().to_vec(),
             is_continuation: index > 0,
         });
     }
@@ -305,8 +307,7 @@ fn check_column_exists(
         return Ok(());
     }
 
-    // The detected columns are stored in sorted order.
-    if stored.detected.binary_search_by(|entry| entry.column.cmp(column)).is_ok() {
+    if stored.find_detected(column).is_some() {
         return Ok(());
     }
 

@@ -13,8 +13,8 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     let all = &mut state.classifications;
 
     match &envelope.event {
-        Event::ClassificationDetected { database, columns, is_continuation } => {
-            all.update(database, |known| known.set_detected(columns, *is_continuation));
+        Event::ClassificationDetected { database, columns, removed, .. } => {
+            all.update(database, |known| known.update_detected(columns, removed));
         }
         Event::ClassificationOverridden { database, classification } => {
             all.update(database, |known| set_override(known, classification));

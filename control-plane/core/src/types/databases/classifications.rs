@@ -24,13 +24,26 @@ pub struct ClassifiedColumns {
 }
 
 impl ClassifiedColumns {
-    /// Replaces the detected columns, or appends to them if the report continues the
-    /// previous event.
-    pub(crate) fn set_detected(&mut self, columns: &[ColumnClassification], continued: bool) {
-        match continued {
-            true => self.detected.extend_from_slice(columns),
-            false => self.detected = columns.to_vec().into(),
-        }
+    /// Applies the differences between two reports. `removed` is sorted.
+    pub(crate) fn update_detected(
+        &mut self,
+        changed: &[ColumnClassification],
+        removed: &[ColumnRef],
+    ) {
+        let mut columns = changed.to_vec();
+        let kept = self.detected.iter().filter(|it| removed.binary_search(&it.column).is_err());
+        columns.extend(kept.cloned());
+
+        // The sort is stable, so a changed entry precedes the one that it replaces.
+        columns.sort_by(|left, right| left.column.cmp(&right.column));
+        columns.dedup_by(|later, first| later.column == first.column);
+        self.detected = columns.into();
+    }
+
+    /// Returns the detected classification of `column`.
+    pub(crate) fn find_detected(&self, column: &ColumnRef) -> Option<&ColumnClassification> {
+        let place = self.detected.binary_search_by(|it| it.column.cmp(column)).ok()?;
+        self.detected.get(place)
     }
 
     /// Returns one classification per column, preferring overrides.
@@ -87,8 +100,7 @@ impl ClassifiedColumns {
             if !entry.tag.as_ref().is_some_and(is_text_trust_tag) {
                 return (entry, untrusted);
             }
-            let place = self.detected.binary_search_by(|it| it.column.cmp(&entry.column));
-            let detected = place.ok().and_then(|place| self.detected.get(place)).cloned();
+            let detected = self.find_detected(&entry.column).cloned();
             (detected.unwrap_or(ColumnClassification { tag: None, ..entry }), untrusted)
         };
 
