@@ -347,6 +347,13 @@ impl<'a> FlowTrace<'a> {
         self.changed.get(table).map(Option::is_some)
     }
 
+    /// Returns true if the session or the query string has created a temporary table with this name.
+    #[must_use]
+    pub fn knows_temporary_table(&self, table: &TableName) -> bool {
+        let is_earlier = self.context.session.retained.shapes.contains_key(table);
+        self.exists_after_changes(table).unwrap_or(is_earlier)
+    }
+
     fn shape_of(&self, table: &TableName) -> TableShape {
         if let Some(changed) = self.changed.get(table) {
             return changed.clone().unwrap_or_default();

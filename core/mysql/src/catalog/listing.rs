@@ -40,6 +40,7 @@ impl CatalogListing {
             triggers,
             views,
             routines,
+            parameters,
         ] = &self.definitions;
         let rows_by_kind = [
             ("table", tables, SCHEMA_AND_NAME),
@@ -52,6 +53,7 @@ impl CatalogListing {
             ("trigger", triggers, SCHEMA_TABLE_AND_NAME),
             ("view", views, SCHEMA_AND_NAME),
             ("routine", routines, SCHEMA_AND_NAME),
+            ("routine", parameters, SCHEMA_AND_NAME),
         ];
 
         let mut objects = BTreeMap::<String, [String; 6]>::new();
@@ -80,7 +82,7 @@ impl CatalogListing {
 
     /// Returns the schema and the name of each routine and trigger, as a rule that permits it writes them.
     pub fn code_names(&self) -> impl Iterator<Item = (&String, String)> {
-        let [.., triggers, _, routines] = &self.definitions;
+        let [.., triggers, _, routines, _] = &self.definitions;
         let triggers = triggers.iter().filter_map(|row| Some((row.first()?, row.get(2)?.clone())));
         triggers.chain(
             routines.iter().filter_map(|row| Some((row.first()?, row.get(1)?.to_lowercase()))),

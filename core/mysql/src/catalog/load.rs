@@ -25,7 +25,7 @@ pub const ROW_ESTIMATES_QUERY: &str = "SELECT table_schema, table_name, table_ro
     WHERE table_schema NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') ORDER BY 1, 2";
 
 /// The number of queries in [`catalog_queries`].
-pub const CATALOG_QUERY_COUNT: usize = 10;
+pub const CATALOG_QUERY_COUNT: usize = 11;
 
 /// The rows of [`catalog_queries`], in the same order. Equal rows describe the same catalog.
 pub type CatalogRows = [Vec<TextRow>; CATALOG_QUERY_COUNT];
@@ -72,12 +72,21 @@ pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] 
     let views = definition_query("table_schema", "table_name, view_definition", "views", "");
     let routines = definition_query(
         "routine_schema",
-        "routine_name, routine_type, MD5(routine_definition)",
+        "routine_name, routine_type, routine_definition",
         "routines",
         ", 3",
     );
+    let parameters = definition_query(
+        "specific_schema",
+        "specific_name, routine_type, parameter_mode, parameter_name",
+        "parameters",
+        ", 3, ordinal_position",
+    );
 
-    [tables, columns, indexes, checks, keys, actions, partitions, triggers, views, routines]
+    [
+        tables, columns, indexes, checks, keys, actions, partitions, triggers, views, routines,
+        parameters,
+    ]
 }
 
 /// Returns a query on a view of `information_schema` that leaves out the server's own schemas.
@@ -415,6 +424,7 @@ impl MysqlCatalog {
             triggers,
             views,
             routines,
+            parameters,
         ] = rows;
 
         let mut catalog = Self {
@@ -444,6 +454,7 @@ impl MysqlCatalog {
         catalog.for_each_row(views, MysqlTable::set_view_definition);
         catalog.for_each_row(estimates, MysqlTable::set_row_estimate);
         catalog.add_functions(routines);
+        catalog.add_routines(routines, parameters);
 
         // A table without columns was not read completely, so nothing is known about its data.
         for schema_tables in catalog.tables.values_mut() {

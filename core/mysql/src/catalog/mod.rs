@@ -2,6 +2,7 @@
 
 mod listing;
 mod load;
+mod routines;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -10,6 +11,7 @@ pub use listing::CatalogListing;
 pub use load::{
     CATALOG_QUERY_COUNT, CatalogRows, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
 };
+pub(crate) use routines::{MysqlRoutine, RoutineKind};
 use writ_model::Catalog;
 use writ_model::digest::{DigestBuilder, DigestInput};
 
@@ -202,6 +204,8 @@ pub struct MysqlCatalog {
     children: HashMap<u32, Vec<(String, String)>>,
     /// The names of the stored functions of each schema, in lowercase.
     functions: BTreeMap<String, BTreeSet<String>>,
+    /// The functions and procedures, by normalized schema, name in lowercase, and kind.
+    routines: BTreeMap<(String, String, RoutineKind), MysqlRoutine>,
     last_oid: u32,
 }
 

@@ -31,6 +31,7 @@ pub(crate) fn shop_catalog() -> MysqlCatalog {
         "log|counts|INSERT|0",
         "codes|select `shop`.`people`.`ssn` AS `code` from `shop`.`people`",
         "upper|FUNCTION",
+        "",
     ];
     let server = vec!["10.11.6-MariaDB".to_owned(), "0".to_owned()];
     MysqlCatalog::from_rows(&server, &definitions.map(rows), &[], None).expect("a catalog")

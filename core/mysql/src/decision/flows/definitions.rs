@@ -22,14 +22,36 @@ fn column_name_at(tokens: &Tokens, at: usize) -> Option<String> {
 }
 
 impl FlowTracer<'_> {
-    fn exists(&self, table: &TableName) -> bool {
+    pub(super) fn exists(&self, table: &TableName) -> bool {
         let is_in_catalog = self.catalog.table(&table.schema, &table.name).is_some();
-        self.trace.exists_after_changes(table).unwrap_or(is_in_catalog)
+        !self.dropped.contains(table)
+            && self.trace.exists_after_changes(table).unwrap_or(is_in_catalog)
+    }
+
+    /// Records `DROP TABLE` in a routine, which frees the names for new tables.
+    pub(super) fn trace_drop_tables(&mut self, tokens: &Tokens) {
+        let kind_at = skip_definition_options(tokens);
+        if !matches!(tokens.keyword(kind_at), "table" | "tables") {
+            return;
+        }
+
+        for item in tokens.split_at_commas(skip_existence_test(tokens, kind_at + 1)..tokens.len()) {
+            let Some(name) = tokens.object_name(item.start) else { continue };
+            let table = match tokens.keyword(1) {
+                "temporary" => self.temporary_table(&name),
+                _ => self.resolve_table(&name),
+            };
+            self.dropped.insert(table);
+        }
     }
 
     /// Records CREATE TABLE or ALTER TABLE.
     pub(super) fn trace_definition(&mut self, tokens: &Tokens) {
-        let name_at = skip_existence_test(tokens, skip_definition_options(tokens) + 1);
+        let kind_at = skip_definition_options(tokens);
+        if tokens.keyword(kind_at) != "table" {
+            return;
+        }
+        let name_at = skip_existence_test(tokens, kind_at + 1);
         let Some(name) = tokens.object_name(name_at) else { return };
 
         if tokens.keyword(0) == "create" {
@@ -53,7 +75,8 @@ impl FlowTracer<'_> {
             let exists = self.exists(&table);
             (table, exists)
         };
-        self.trace.create_table(&table, &row, exists && !has_option("replace"));
+        let was_dropped = self.dropped.remove(&table);
+        self.trace.create_table(&table, &row, exists && !was_dropped && !has_option("replace"));
 
         let like_at = name.tokens.end + usize::from(tokens.is_symbol(name.tokens.end, b'('));
         if tokens.keyword(like_at) == "like"
@@ -176,6 +199,7 @@ impl FlowTracer<'_> {
             if old.is_temporary() { self.temporary_table(new) } else { self.permanent_table(new) };
         if new != *old {
             let is_taken = self.exists(&new);
+            self.dropped.remove(&new);
             self.trace.rename_table(old, &new, is_taken);
         }
     }

@@ -4,18 +4,21 @@
 
 mod definitions;
 mod queries;
+mod routines;
 mod values;
 mod writes;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use writ_decision::flows::{
-    FlowContext, FlowTrace, Row, Scope, StatementFlows, TableName, ValueForm,
+    FlowContext, FlowTrace, Row, Scope, Sources, StatementFlows, TableName, ValueForm,
 };
-use writ_model::StatementKind;
+use writ_model::{OpaqueReason, StatementKind};
 
+use self::routines::ActiveCall;
 use crate::NameScope;
-use crate::catalog::MysqlCatalog;
+use crate::catalog::{MysqlCatalog, MysqlRoutine};
 use crate::syntax::lexer::{Tokens, tokenize};
 use crate::syntax::tokens::ObjectName;
 
@@ -38,7 +41,12 @@ pub(crate) fn trace_flows(
     let stores_values =
         uses_variables || sets_insert_id || has_kind(&[K::Insert, K::Update, K::Set]);
     let defines_table = context.facts.ddl.kinds.contains("table");
-    let may_move_data = defines_table || (stores_values && context.may_read_sensitive_data());
+    let calls_routine = has_kind(&[K::Call])
+        || context.facts.opaque.iter().any(|reason| {
+            matches!(reason, OpaqueReason::UntrustedFunction(_) | OpaqueReason::UnverifiedCall(_))
+        });
+    let may_move_data =
+        defines_table || calls_routine || (stores_values && context.may_read_sensitive_data());
     if !may_move_data && !context.may_involve_program() {
         return None;
     }
@@ -52,12 +60,18 @@ pub(crate) fn trace_flows(
         scope: Scope::default(),
         ctes: Vec::new(),
         inserted: None,
+        calls: Vec::new(),
+        called: Vec::new(),
+        dropped: BTreeSet::new(),
         depth: 0,
         queries_left: QUERIES_MAX,
     };
     tracer.trace_statement(&tokens, 0..tokens.len());
+    if has_kind(&[K::Select, K::Insert, K::Update, K::Delete, K::Set]) {
+        tracer.trace_remaining_calls(&tokens, 0);
+    }
     if context.facts.rows.has_returning {
-        tracer.trace.return_rows(&Row::unknown(tracer.trace.unknown_sources()));
+        tracer.trace.return_rows(&Row::unknown(tracer.unknown_sources()));
     }
     tracer.trace.finish()
 }
@@ -67,13 +81,19 @@ struct FlowTracer<'a> {
     trace: FlowTrace<'a>,
     catalog: &'a MysqlCatalog,
     names: &'a NameScope,
-    /// The database of names that have none: the session's, or that of the view which is being expanded.
+    /// The database of names that have none: the session's, or that of the current view or routine.
     database: String,
     scope: Scope,
     /// The CTEs in scope, the innermost last.
     ctes: Vec<(String, Row)>,
     /// The row that an upsert has tried to insert.
     inserted: Option<Row>,
+    /// The routines whose bodies are being traced, the innermost last.
+    calls: Vec<ActiveCall<'a>>,
+    /// The routine of each call that was traced, in order.
+    called: Vec<&'a MysqlRoutine>,
+    /// The tables that a routine has dropped. That may depend on a condition, so they can still be read.
+    dropped: BTreeSet<TableName>,
     depth: usize,
     queries_left: usize,
 }
@@ -87,6 +107,7 @@ impl FlowTracer<'_> {
             "create" | "alter" => self.trace_definition(tokens),
             "rename" => self.trace_rename_tables(tokens),
             "set" => self.trace_set(tokens, start + 1..range.end),
+            "call" => self.trace_procedure_call(tokens, start + 1),
             "with" => {
                 let body_start = self.add_ctes(tokens, range.clone());
                 self.trace_statement(tokens, body_start..range.end);
@@ -110,6 +131,20 @@ impl FlowTracer<'_> {
                 }
             }
         }
+    }
+
+    /// Returns the form in which the current statement gets masked columns. The edge cannot rewrite a routine.
+    fn value_form(&self) -> ValueForm {
+        if self.calls.is_empty() { ValueForm::Masked } else { ValueForm::Real }
+    }
+
+    /// Returns the sources of a value whose origin is unknown: all that the statement and the current routine have read.
+    fn unknown_sources(&self) -> Sources {
+        let mut sources = self.trace.unknown_sources();
+        if let Some(call) = self.calls.last() {
+            sources.add(&call.reads);
+        }
+        sources
     }
 
     /// Runs `work` one level deeper, or returns `None` at the limit.
@@ -144,10 +179,14 @@ impl FlowTracer<'_> {
 
     /// Returns the table that a name refers to. A temporary table hides another.
     fn resolve_table(&self, name: &ObjectName) -> TableName {
-        match self.names.temporary_tables.contains(&self.full_name(name)) {
-            true => self.temporary_table(name),
-            false => self.permanent_table(name),
-        }
+        let temporary = self.temporary_table(name);
+        let permanent = self.permanent_table(name);
+
+        // The session's names lack the temporary tables that routines have created.
+        let is_temporary = self.names.temporary_tables.contains(&self.full_name(name))
+            || self.exists(&temporary)
+            || (!self.exists(&permanent) && self.trace.knows_temporary_table(&temporary));
+        if is_temporary { temporary } else { permanent }
     }
 
     /// Returns the columns of a table. The invisible ones are marked.

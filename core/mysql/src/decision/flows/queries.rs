@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use writ_decision::flows::{Row, TableName, ValueForm};
+use writ_decision::flows::{Row, TableName};
 
 use super::values::read_item_name;
 use super::{FlowTracer, inside, name_list, starts_query};
 use crate::syntax::finder::WORDS_AFTER_TABLE;
-use crate::syntax::lexer::{TokenKind, Tokens, tokenize};
+use crate::syntax::lexer::{Tokens, tokenize};
 use crate::syntax::tokens::ObjectName;
 use crate::syntax::words::starts_select_list;
 
@@ -49,7 +49,7 @@ impl FlowTracer<'_> {
         });
 
         self.ctes.truncate(outer_cte_count);
-        traced.flatten().unwrap_or_else(|| Row::unknown(self.trace.unknown_sources()))
+        traced.flatten().unwrap_or_else(|| Row::unknown(self.unknown_sources()))
     }
 
     /// Adds the CTEs of a WITH at the start of `range`, if there is one. Returns the position after them.
@@ -131,7 +131,7 @@ impl FlowTracer<'_> {
                 row
             }
             _ if tokens.is_symbol(start, b'(') => self.trace_query(tokens, inside(tokens, start)),
-            _ => Row::unknown(self.trace.unknown_sources()),
+            _ => Row::unknown(self.unknown_sources()),
         }
     }
 
@@ -197,7 +197,7 @@ impl FlowTracer<'_> {
             None => row.append(input),
             Some(alias) => {
                 let columns = self.scope.row_of(alias);
-                row.append(&columns.unwrap_or_else(|| Row::unknown(self.trace.unknown_sources())));
+                row.append(&columns.unwrap_or_else(|| Row::unknown(self.unknown_sources())));
             }
         }
     }
@@ -266,10 +266,13 @@ impl FlowTracer<'_> {
             }
         }
 
-        let mut row = self.table_row(&table, ValueForm::Masked);
+        let mut row = self.table_row(&table, self.value_form());
         let described = self.catalog.table(&table.schema, &table.name);
         if let Some(definition) = described.and_then(|it| it.definition.as_deref()) {
             row.merge(&self.trace_view_definition(&table.schema, definition));
+        }
+        if let Some(call) = self.calls.last_mut() {
+            call.reads.add(&row.all_sources());
         }
         (Some(table), row)
     }
@@ -277,7 +280,7 @@ impl FlowTracer<'_> {
     fn trace_view_definition(&mut self, database: &str, definition: &str) -> Row {
         let is_latin1 = false;
         let Ok(tokens) = tokenize(definition.as_bytes(), self.catalog.version, is_latin1) else {
-            return Row::unknown(self.trace.unknown_sources());
+            return Row::unknown(self.unknown_sources());
         };
 
         // The definition sees neither the tables nor the CTEs of the query that uses the view.
@@ -291,13 +294,22 @@ impl FlowTracer<'_> {
         row
     }
 
-    /// Records `INTO @a, @b`.
-    fn trace_into_variables(&mut self, tokens: &Tokens, query: Range<usize>, row: &Row) {
-        let into = tokens.find_keyword(query.clone(), &["into"]);
-        let places = (into + 1..query.end).step_by(2);
-        let variables = places.take_while(|at| tokens.kind(*at) == TokenKind::UserVariable);
-        for (position, at) in variables.enumerate() {
+    /// Records `INTO @a, b`.
+    pub(super) fn trace_into_variables(&mut self, tokens: &Tokens, query: Range<usize>, row: &Row) {
+        let first = tokens.find_keyword(query.clone(), &["into"]) + 1;
+        if first >= query.end {
+            return;
+        }
+        // A single variable can be a record.
+        if !tokens.is_symbol(first + 1, b',') {
+            return self.assign_variable(tokens, first, &row.all_sources());
+        }
+
+        for (position, at) in (first..query.end).step_by(2).enumerate() {
             self.assign_variable(tokens, at, &row.sources_at(position));
+            if !tokens.is_symbol(at + 1, b',') {
+                break;
+            }
         }
     }
 }

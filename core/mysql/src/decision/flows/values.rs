@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use writ_decision::flows::{Sources, TableName, ValueForm};
+use writ_decision::flows::{Row, Sources, TableName, ValueForm};
 
 use super::{FlowTracer, inside, starts_query};
 use crate::syntax::lexer::{TokenKind, Tokens};
@@ -31,7 +31,7 @@ impl FlowTracer<'_> {
             }
             sources
         });
-        traced.unwrap_or_else(|| self.trace.unknown_sources())
+        traced.unwrap_or_else(|| self.unknown_sources())
     }
 
     /// Adds the sources of the first operand in `rest`, and returns the position after it.
@@ -44,6 +44,10 @@ impl FlowTracer<'_> {
         let at = rest.start;
         let word = tokens.keyword(at);
         let is_call = tokens.is_symbol(at + 1, b'(');
+        if let Some((function, open)) = self.find_stored_function(tokens, at) {
+            sources.add(&self.trace_function_call(tokens, function, open));
+            return tokens.skip_group(open);
+        }
 
         match tokens.kind(at) {
             TokenKind::Symbol(b'(') => {
@@ -114,13 +118,20 @@ impl FlowTracer<'_> {
         let qualifier = if name.len() >= 3 { tokens.identifier(name.end - 3) } else { None };
 
         let may_name_row = false;
-        match qualifier {
-            None => self.scope.resolve(column, may_name_row),
-            Some(table) => self
-                .scope
-                .resolve_qualified(table, column)
-                .unwrap_or_else(|| self.trace.unknown_sources()),
-        }
+        let of_column = match qualifier {
+            None => Some(self.scope.resolve(column, may_name_row)),
+            Some(table) => self.scope.resolve_qualified(table, column),
+        };
+        let Some(variable) = self.local_variable(tokens, name.start) else {
+            return of_column.unwrap_or_else(|| self.unknown_sources());
+        };
+
+        // The scopes of a routine's blocks are not followed, so the name can still be a column.
+        let mut sources = of_column.unwrap_or_default();
+        let field = qualifier.and_then(|_| variable.sources_named(column));
+        sources.add(&field.unwrap_or_else(|| variable.all_sources()));
+        sources.add(&variable.unnamed_sources());
+        sources
     }
 
     /// Returns the sources of `VALUES(column)`, whose column is named at `at`.
@@ -140,8 +151,12 @@ impl FlowTracer<'_> {
         self.trace.store(&TableName::temporary(VARIABLES), Some(SYSTEM_VARIABLES), sources);
     }
 
-    /// Records that the user variable at `at` gets a value with these sources.
+    /// Records that the user variable or the routine's variable at `at` gets a value with these sources.
     pub(super) fn assign_variable(&mut self, tokens: &Tokens, at: usize, sources: &Sources) {
+        if tokens.kind(at) != TokenKind::UserVariable {
+            return self.assign_local_variable(tokens, at, &Row::unknown(sources.clone()));
+        }
+
         let name = variable_name(&tokens.text(at..at + 1));
         self.trace.store(&TableName::temporary(VARIABLES), Some(&name), sources);
     }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use writ_decision::flows::{Row, TableName, ValueForm};
+use writ_decision::flows::{Row, TableName};
 
 use super::queries::{ListedTable, read_alias, skip_partitions};
 use super::{FlowTracer, inside, name_list, starts_query};
@@ -25,7 +25,7 @@ impl FlowTracer<'_> {
         let written = self.read_named_table(&name).1;
         self.trace.note_written_columns(&table, written);
 
-        let mut targets = self.table_row(&table, ValueForm::Masked);
+        let mut targets = self.table_row(&table, self.value_form());
         if tokens.is_symbol(source.start, b'(') && !starts_query(tokens, source.start) {
             let listed = name_list(tokens, source.start);
             if !listed.is_empty() {
@@ -39,7 +39,7 @@ impl FlowTracer<'_> {
         let mut inserted = self.insert_source(tokens, source.clone(), &table, &targets);
         let is_listed = matches!(tokens.keyword(source.start), "values" | "value" | "set");
         if is_listed && !inserted.all_sources().is_empty() {
-            let mut new_row = self.table_row(&table, ValueForm::Masked);
+            let mut new_row = self.table_row(&table, self.value_form());
             new_row.merge(&Row::unknown(inserted.all_sources()));
 
             self.scope.enter();
@@ -137,7 +137,7 @@ impl FlowTracer<'_> {
                 if is_target && let Some(table) = table {
                     self.trace.note_written_columns(table, row.clone());
                     self.trace.store(table, Some(&column), &sources);
-                    self.scope.add_table(alias, self.table_row(table, ValueForm::Masked));
+                    self.scope.add_table(alias, self.table_row(table, self.value_form()));
                 }
             }
         }
@@ -147,7 +147,8 @@ impl FlowTracer<'_> {
     pub(super) fn trace_set(&mut self, tokens: &Tokens, list: Range<usize>) {
         for item in tokens.split_at_commas(list) {
             let sources = self.trace_value(tokens, item.start + 1..item.end);
-            if tokens.kind(item.start) == TokenKind::UserVariable {
+            let is_local = self.local_variable(tokens, item.start).is_some();
+            if is_local || tokens.kind(item.start) == TokenKind::UserVariable {
                 self.assign_variable(tokens, item.start, &sources);
             } else {
                 self.assign_system_variable(&sources);

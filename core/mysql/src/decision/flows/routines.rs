@@ -1,0 +1,270 @@
+//! Follows values through the stored functions and procedures that a statement calls.
+//!
+//! A body is not parsed as a program. Its statements are found by keyword, and each counts as run.
+
+use std::collections::BTreeMap;
+use std::mem::{replace, take};
+use std::ops::Range;
+
+use writ_decision::flows::{Row, Sources};
+
+use super::{FlowTracer, inside};
+use crate::catalog::{MysqlRoutine, RoutineKind};
+use crate::syntax::lexer::{TokenKind, Tokens, tokenize};
+use crate::syntax::tokens::before;
+
+/// The most calls that are traced for one statement.
+const CALLS_MAX: usize = 1_024;
+/// The deepest chain of calls that is traced.
+const CALL_DEPTH_MAX: usize = 16;
+/// The number of times that a body with a loop or a cursor is traced, because a value can reach an earlier statement.
+const LOOP_PASSES: usize = 3;
+
+const DATA_VERBS: [&str; 10] =
+    ["call", "declare", "fetch", "insert", "replace", "return", "select", "set", "update", "with"];
+const DEFINITION_VERBS: [&str; 4] = ["alter", "create", "drop", "rename"];
+const LOOP_WORDS: [&str; 5] = ["cursor", "for", "loop", "repeat", "while"];
+
+/// A routine whose body is being traced.
+#[derive(Default)]
+pub(super) struct ActiveCall<'a> {
+    routine: Option<&'a MysqlRoutine>,
+    /// The parameters, the local variables and the cursors, by their names in lowercase.
+    variables: BTreeMap<String, Row>,
+    /// The sources of its arguments, and of the tables that it has read.
+    pub(super) reads: Sources,
+    /// The sources of a function's result.
+    result: Sources,
+}
+
+impl<'a> FlowTracer<'a> {
+    /// Returns the routine whose name is at `at`, and the position after that name.
+    fn find_routine(
+        &self,
+        tokens: &Tokens,
+        at: usize,
+        kind: RoutineKind,
+    ) -> Option<(&'a MysqlRoutine, usize)> {
+        let name = tokens.object_name(at)?;
+        let schema = name.schema.as_deref().unwrap_or(&self.database);
+        Some((self.catalog.routine(schema, &name.name, kind)?, name.tokens.end))
+    }
+
+    /// Returns the stored function that is called at `at`, and the position of its parenthesis.
+    pub(super) fn find_stored_function(
+        &self,
+        tokens: &Tokens,
+        at: usize,
+    ) -> Option<(&'a MysqlRoutine, usize)> {
+        if !tokens.is_symbol(tokens.skip_qualifiers(at) + 1, b'(') {
+            return None;
+        }
+        self.find_routine(tokens, at, RoutineKind::Function)
+    }
+
+    /// Records what a function stores, and returns the sources of its result. Its arguments start at the parenthesis `open`.
+    pub(super) fn trace_function_call(
+        &mut self,
+        tokens: &Tokens,
+        function: &'a MysqlRoutine,
+        open: usize,
+    ) -> Sources {
+        let arguments = self.trace_arguments(tokens, open);
+        let values: Vec<Sources> = arguments.into_iter().map(|(_, sources)| sources).collect();
+
+        // The body can be hidden, and a built-in function can have the same name.
+        let mut result = self.trace_body(function, &values).result;
+        values.iter().for_each(|sources| result.add(sources));
+        result
+    }
+
+    /// Traces the functions in `tokens` that only a filter or a condition calls. `earlier_calls` were made by other statements.
+    pub(super) fn trace_remaining_calls(&mut self, tokens: &Tokens, earlier_calls: usize) {
+        for at in 0..tokens.len() {
+            let Some((function, _)) = self.find_stored_function(tokens, at) else { continue };
+            if !self.called.iter().skip(earlier_calls).any(|it| std::ptr::eq(*it, function)) {
+                let arguments = vec![self.unknown_sources(); function.parameters.len()];
+                self.trace_body(function, &arguments);
+            }
+        }
+    }
+
+    /// Records what the procedure whose name is at `name_at` stores, also in its output arguments.
+    pub(super) fn trace_procedure_call(&mut self, tokens: &Tokens, name_at: usize) {
+        let Some((procedure, open)) = self.find_routine(tokens, name_at, RoutineKind::Procedure)
+        else {
+            return;
+        };
+        let (positions, values): (Vec<_>, Vec<_>) =
+            self.trace_arguments(tokens, open).into_iter().unzip();
+        let call = self.trace_body(procedure, &values);
+
+        for (parameter, at) in procedure.parameters.iter().zip(positions) {
+            let Some(value) = call.variables.get(&parameter.name) else { continue };
+            match tokens.kind(at) {
+                _ if !parameter.is_output => {}
+                TokenKind::Symbol(b'?') => self.trace.return_rows(value),
+                _ => self.assign_variable(tokens, at, &value.all_sources()),
+            }
+        }
+    }
+
+    /// Returns the position and the sources of each argument in the parentheses at `open`, which a procedure need not have.
+    fn trace_arguments(&mut self, tokens: &Tokens, open: usize) -> Vec<(usize, Sources)> {
+        if !tokens.is_symbol(open, b'(') {
+            return Vec::new();
+        }
+        let arguments = tokens.split_at_commas(inside(tokens, open));
+        arguments.into_iter().map(|it| (it.start, self.trace_value(tokens, it))).collect()
+    }
+
+    /// Records what a routine stores, and returns its final state.
+    fn trace_body(&mut self, routine: &'a MysqlRoutine, arguments: &[Sources]) -> ActiveCall<'a> {
+        let mut call = ActiveCall { routine: Some(routine), ..ActiveCall::default() };
+        for (parameter, sources) in routine.parameters.iter().zip(arguments) {
+            let value = if parameter.is_input { sources.clone() } else { Sources::default() };
+            call.reads.add(&value);
+            call.variables.insert(parameter.name.clone(), Row::unknown(value));
+        }
+
+        // A recursive routine is followed into itself once.
+        let active = self.calls.iter().filter_map(|it| it.routine);
+        let is_repeated = active.filter(|it| std::ptr::eq(*it, routine)).count() > 1;
+        if is_repeated || self.called.len() >= CALLS_MAX || self.calls.len() >= CALL_DEPTH_MAX {
+            return call;
+        }
+        self.called.push(routine);
+
+        let statements = routine.statements();
+        let statements: Vec<Tokens> =
+            statements.iter().filter_map(|sql| self.tokenize_stored_sql(sql)).collect();
+        let has_loop =
+            statements.iter().any(|it| it.find_keyword(0..it.len(), &LOOP_WORDS) < it.len());
+
+        // The body sees none of the caller's names.
+        let outer_scope = take(&mut self.scope);
+        let outer_ctes = take(&mut self.ctes);
+        let outer_inserted = self.inserted.take();
+        let outer_database = replace(&mut self.database, routine.schema.clone());
+        self.calls.push(call);
+
+        for pass in 0..if has_loop { LOOP_PASSES } else { 1 } {
+            for statement in &statements {
+                let earlier_calls = self.called.len();
+                self.trace_body_statement(statement, pass == 0);
+                self.trace_remaining_calls(statement, earlier_calls);
+                self.ctes.clear();
+            }
+        }
+
+        self.scope = outer_scope;
+        self.ctes = outer_ctes;
+        self.inserted = outer_inserted;
+        self.database = outer_database;
+        self.calls.pop().unwrap_or_default()
+    }
+
+    fn tokenize_stored_sql(&self, sql: &str) -> Option<Tokens> {
+        let is_latin1 = false;
+        tokenize(sql.as_bytes(), self.catalog.version, is_latin1).ok()
+    }
+
+    /// Traces the tokens between two semicolons. DDL counts only in the first pass, because a repeated swap would undo itself.
+    fn trace_body_statement(&mut self, tokens: &Tokens, is_first_pass: bool) {
+        let start = self.trace_control_words(tokens);
+        let statement = start..tokens.len();
+
+        match tokens.keyword(start) {
+            "" => {}
+            "declare" => self.trace_declaration(tokens, statement),
+            "fetch" => {
+                let cursor_at = tokens.skip_keywords(start + 1, &["next", "from"]);
+                let row = self.local_variable(tokens, cursor_at).cloned().unwrap_or_default();
+                self.trace_into_variables(tokens, statement, &row);
+            }
+            "return" => {
+                let sources = self.trace_value(tokens, start + 1..tokens.len());
+                if let Some(call) = self.calls.last_mut() {
+                    call.result.add(&sources);
+                }
+            }
+            // Such a query returns no rows to the client.
+            "select" if tokens.find_keyword(statement.clone(), &["into"]) < tokens.len() => {
+                self.trace_query(tokens, statement);
+            }
+
+            // The readers of DDL expect its verb to be the first token.
+            verb if DEFINITION_VERBS.contains(&verb) => {
+                match self.tokenize_stored_sql(&tokens.text(statement)) {
+                    Some(own) if is_first_pass && verb == "drop" => self.trace_drop_tables(&own),
+                    Some(own) if is_first_pass => self.trace_statement(&own, 0..own.len()),
+                    Some(_) | None => {}
+                }
+            }
+            _ => self.trace_statement(tokens, statement),
+        }
+    }
+
+    /// Returns the position of a statement after labels, conditions and the heads of blocks, loops and handlers.
+    fn trace_control_words(&mut self, tokens: &Tokens) -> usize {
+        for at in tokens.top_level(0..tokens.len()) {
+            let word = tokens.keyword(at);
+            let is_function =
+                matches!(word, "insert" | "replace") && tokens.is_symbol(at + 1, b'(');
+            let is_handler = word == "declare" && tokens.keyword(at + 2) == "handler";
+            if is_function || is_handler || tokens.is_symbol(before(at), b'.') {
+                continue;
+            }
+            if DATA_VERBS.contains(&word) || DEFINITION_VERBS.contains(&word) {
+                return at;
+            }
+
+            // MariaDB's `FOR record IN (query) DO` can also name a cursor.
+            if word == "for" && tokens.keyword(at + 2) == "in" {
+                let row = match self.local_variable(tokens, at + 3) {
+                    Some(cursor) => cursor.clone(),
+                    None if tokens.is_symbol(at + 3, b'(') => {
+                        self.trace_query(tokens, inside(tokens, at + 3))
+                    }
+                    None => Row::default(),
+                };
+                self.assign_local_variable(tokens, at + 1, &row);
+            }
+        }
+        tokens.len()
+    }
+
+    /// Records `DECLARE name CURSOR FOR query`, or `DECLARE names type [DEFAULT value]`.
+    fn trace_declaration(&mut self, tokens: &Tokens, statement: Range<usize>) {
+        let name_at = statement.start + 1;
+        if tokens.keyword(name_at + 1) == "cursor" {
+            let query_at = tokens.find_keyword(statement.clone(), &["for"]) + 1;
+            let row = self.trace_query(tokens, query_at.min(statement.end)..statement.end);
+            return self.assign_local_variable(tokens, name_at, &row);
+        }
+
+        let default_at = tokens.find_keyword(statement.clone(), &["default"]);
+        let value = Row::unknown(self.trace_value(tokens, default_at + 1..statement.end));
+        for name in tokens.split_at_commas(name_at..default_at) {
+            self.assign_local_variable(tokens, name.start, &value);
+        }
+    }
+
+    /// Returns the values of the current routine's variable whose name is at `at`.
+    pub(super) fn local_variable(&self, tokens: &Tokens, at: usize) -> Option<&Row> {
+        self.calls.last()?.variables.get(&tokens.identifier(at)?.to_lowercase())
+    }
+
+    /// Adds `row` to the values of the current routine's variable whose name is at `at`.
+    pub(super) fn assign_local_variable(&mut self, tokens: &Tokens, at: usize, row: &Row) {
+        let (Some(call), Some(name)) = (self.calls.last_mut(), tokens.identifier(at)) else {
+            return;
+        };
+
+        let known = call.variables.entry(name.to_lowercase()).or_insert_with(|| row.clone());
+        if known.columns.len() != row.columns.len() {
+            known.forget_positions();
+        }
+        known.merge(row);
+    }
+}
