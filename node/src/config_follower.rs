@@ -60,6 +60,8 @@ pub enum NodeCommand {
     Drain(v1::Drain),
     /// The budget usage that other edges counted.
     Usage(v1::UsageReport),
+    /// Save the counts of a run, and reply through [`CommandReplies`] with this node's own.
+    RunUsage(v1::RunUsage),
     /// The complete set of approved changes that may run now.
     Templates(v1::ApprovedTemplates),
     /// Claim a query from the console, and run it.
@@ -96,6 +98,11 @@ impl CommandReplies {
     /// Sends the budget usage that this node counted.
     pub fn send_usage(&self, report: v1::UsageReport) {
         self.queue_reply(ToControl::Usage(report));
+    }
+
+    /// Sends the counts of the run that the control plane has asked about.
+    pub fn send_run_usage(&self, usage: v1::RunUsage) {
+        self.queue_reply(ToControl::RunUsage(usage));
     }
 
     fn queue_reply(&self, answer: ToControl) {
@@ -458,6 +465,9 @@ impl ConfigFollower {
                 self.forward(NodeCommand::Templates(command)).await
             }
             Some(FromControl::Usage(command)) => self.forward(NodeCommand::Usage(command)).await,
+            Some(FromControl::RunUsage(command)) => {
+                self.forward(NodeCommand::RunUsage(command)).await
+            }
             Some(FromControl::QueryOffer(command)) => {
                 self.forward(NodeCommand::OfferQuery(command)).await
             }

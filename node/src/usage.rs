@@ -9,13 +9,13 @@
 
 use std::collections::BTreeMap;
 
-use writ_model::{BudgetWindow, PrincipalId, RuleId, Timestamp, Usage, UsageCounter};
+use writ_model::{BudgetWindow, DelegationId, PrincipalId, RuleId, Timestamp, Usage, UsageCounter};
 use writ_proto::v1;
 
 /// The maximum number of minutes that a count may be in the future. A later count is ignored, and
 /// is resent until this clock catches up.
 const MINUTES_AHEAD_MAX: i64 = 1;
-/// The maximum number of stored counts, applied separately to rolled-back changes and to budgets.
+/// The maximum number of stored counts, applied separately to each [`Quota`].
 /// Further counts are dropped here, but their own process keeps them.
 const COUNTS_MAX: usize = 65_536;
 /// The maximum number of those counts per node.
@@ -39,11 +39,27 @@ struct UsageKey {
     minute: i64,
 }
 
+/// The kinds of counts, none of which can crowd out another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Quota {
+    RolledBackChanges,
+    Budgets,
+    CreatedTables,
+}
+
 impl UsageKey {
-    /// Returns the quota that this count uses. Rolled-back changes, which are counted without
-    /// configuration, have a quota separate from budgets.
-    fn quota_key(&self) -> (bool, &str) {
-        (self.counter == UsageCounter::Bits, node_name_of_process(&self.process))
+    /// Returns the quota that this count uses, and its node.
+    fn quota_key(&self) -> (Quota, &str) {
+        let quota = match &self.counter {
+            UsageCounter::Bits => Quota::RolledBackChanges,
+            UsageCounter::Budget { rule, .. }
+                if DelegationId::is_creation_counter(rule.as_str()) =>
+            {
+                Quota::CreatedTables
+            }
+            UsageCounter::Budget { .. } => Quota::Budgets,
+        };
+        (quota, node_name_of_process(&self.process))
     }
 
     fn is_expired(&self, now: i64) -> bool {
@@ -59,7 +75,7 @@ pub struct UsageTable {
     /// An index of the counts by that sequence number.
     changes: BTreeMap<u64, UsageKey>,
     /// The number of counts in each node's quotas.
-    quota_usage: BTreeMap<(bool, String), usize>,
+    quota_usage: BTreeMap<(Quota, String), usize>,
     last_change: u64,
 }
 
@@ -179,14 +195,14 @@ impl UsageTable {
     /// Reserves room for a new count. Returns false unless it fits both its node's quota and the
     /// total for its kind of counter.
     fn try_reserve_quota(&mut self, key: &UsageKey) -> bool {
-        let (is_bits, node) = key.quota_key();
+        let (quota, node) = key.quota_key();
         let total: usize = self
             .quota_usage
             .iter()
-            .filter(|((kind, _), _)| *kind == is_bits)
+            .filter(|((kind, _), _)| *kind == quota)
             .map(|(_, node_total)| node_total)
             .sum();
-        let node_total = self.quota_usage.entry((is_bits, node.to_owned())).or_default();
+        let node_total = self.quota_usage.entry((quota, node.to_owned())).or_default();
         if *node_total >= COUNTS_PER_NODE_MAX || total >= COUNTS_MAX {
             return false;
         }
@@ -202,8 +218,8 @@ impl UsageTable {
             let is_over = count.is_expired(now);
             if is_over {
                 changes.remove(change);
-                let (is_bits, node) = count.quota_key();
-                let of_node = of_nodes.get_mut(&(is_bits, node.to_owned()));
+                let (quota, node) = count.quota_key();
+                let of_node = of_nodes.get_mut(&(quota, node.to_owned()));
                 of_node.into_iter().for_each(|of_node| *of_node = of_node.saturating_sub(1));
             }
             !is_over
@@ -253,7 +269,23 @@ impl UsageTable {
     /// Returns all counts, for persistence.
     #[must_use]
     pub fn to_report(&self) -> v1::UsageReport {
-        let counts = self.counts.iter().map(|(count, (usage, _))| {
+        self.report_of(|_| true)
+    }
+
+    /// Returns the counts of the run or deployment `id`.
+    #[must_use]
+    pub fn report_of_run(&self, id: &str) -> v1::UsageReport {
+        self.report_of(|counter| match counter {
+            UsageCounter::Budget { rule, span: BudgetWindow::Delegation } => {
+                rule.as_str().strip_prefix(id).is_some_and(|meter| meter.starts_with('/'))
+            }
+            UsageCounter::Budget { .. } | UsageCounter::Bits => false,
+        })
+    }
+
+    fn report_of(&self, is_wanted: impl Fn(&UsageCounter) -> bool) -> v1::UsageReport {
+        let wanted = self.counts.iter().filter(|(count, _)| is_wanted(&count.counter));
+        let counts = wanted.map(|(count, (usage, _))| {
             count_to_wire(&count.process, &count.principal, &count.counter, count.minute, *usage)
         });
         v1::UsageReport { counts: counts.collect() }

@@ -71,9 +71,9 @@ class PipelineShop(Shop):
             session.run(statement).ok()
         session.close()
 
-    def tag_of(self, column):
+    def tag_of(self, column, schema=None):
         rows = json.loads(self.dev.writ("databases", "classify", self.database, "--all", "--json", token="ADMIN").stdout)
-        return next((row["holds"] for row in rows if row["column"] == f"{self.schema}.{column}"), None)
+        return next((row["holds"] for row in rows if row["column"] == f"{schema or self.schema}.{column}"), None)
 
     def analyst_reads(self, sql):
         """Returns the analyst's rows, as soon as the table is readable."""
@@ -116,8 +116,14 @@ class SecondEdge:
         self.process = self.dev.spawn("edge-2", self.dev.binary, "edge", "--config", self.config)
 
     def connect(self, shop, who):
+        return self.connect_to(shop, shop.url(who))
+
+    def connect_run(self, run):
+        return self.connect_to(run.shop, run.url())
+
+    def connect_to(self, shop, first_edges_url):
         port = self.mysql_port if shop.is_mysql else self.port
-        url = re.sub(r"(@[^:/]+):\d+", rf"\1:{port}", shop.url(who))
+        url = re.sub(r"(@[^:/]+):\d+", rf"\1:{port}", first_edges_url)
         return until("the second edge", lambda: shop.connect_to(url), interval=0.1, ignore=(Exception,))
 
 
@@ -188,8 +194,11 @@ class Run:
             self.process.communicate(f"{status}\n", timeout=60)
         return self.process.returncode
 
+    def url(self):
+        return re.sub(r"//[^@]*@", f"//{self.user}:{self.token}@", self.shop.url("DEVELOPER"))
+
     def connect(self):
-        return self.shop.connect_to(re.sub(r"//[^@]*@", f"//{self.user}:{self.token}@", self.shop.url("DEVELOPER")))
+        return self.shop.connect_to(self.url())
 
     def execute(self, *statements):
         """Runs each statement in a new session, and returns the rows of the last."""

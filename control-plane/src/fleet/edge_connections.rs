@@ -106,6 +106,11 @@ impl EdgeConnections {
         )
     }
 
+    /// Returns true if any process of `edge` is subscribed to this node.
+    pub(crate) fn is_connected(&self, edge: &EdgeId) -> bool {
+        self.open.lock().senders.contains_key(edge)
+    }
+
     /// Delivers the reply of `edge` to query `number`. Ignores replies to queries that were not
     /// sent to that edge.
     pub(crate) fn deliver_reply(&self, edge: &EdgeId, number: u64, answer: FromEdge) {

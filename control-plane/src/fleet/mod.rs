@@ -176,7 +176,7 @@ impl FleetTracker {
 
     /// Records an edge's own budget usage. Usage that it relays for other edges is ignored, because
     /// they report it themselves. Returns the changes if the other edges need them at once, because
-    /// a delegation has read a new tag.
+    /// a delegation has read a new tag, or a run has created a table.
     pub(crate) fn record_usage(
         &self,
         environment: &EnvironmentName,
@@ -189,8 +189,16 @@ impl FleetTracker {
         let before = table.last_change_seq();
         table.merge_from_node(edge.as_str(), report, now);
         let (mut changes, _) = table.changes_since(before, None)?;
-        changes.counts.retain(|count| DelegationId::is_tag_read_counter(&count.rule));
+        changes.counts.retain(|count| {
+            DelegationId::is_tag_read_counter(&count.rule)
+                || DelegationId::is_creation_counter(&count.rule)
+        });
         (!changes.counts.is_empty()).then_some(changes)
+    }
+
+    /// Returns the counts of the run or deployment `id`, as the edges of `environment` have reported them.
+    pub(crate) fn usage_of_run(&self, environment: &EnvironmentName, id: &str) -> v1::UsageReport {
+        self.usage.lock().get(environment).map(|table| table.report_of_run(id)).unwrap_or_default()
     }
 
     /// Returns the counts of each principal, by environment. A counter may have several.

@@ -391,13 +391,17 @@ impl Subscription {
             FromEdge::SessionEnded(answer) => {
                 self.connections.deliver_reply(name, answer.number, FromEdge::SessionEnded(answer));
             }
+            FromEdge::RunUsage(mut answer) => {
+                self.handle_budget_usage(answer.usage.take().unwrap_or_default(), now);
+                self.connections.deliver_reply(name, answer.number, FromEdge::RunUsage(answer));
+            }
             FromEdge::Heartbeat(heartbeat) => connected.record_heartbeat(heartbeat, now),
             FromEdge::Usage(report) => self.handle_budget_usage(report, now),
         }
     }
 
     /// Records an edge's usage. Most of it reaches the other edges with their next heartbeat. A
-    /// delegation's reads go out at once, because they decide its next write.
+    /// delegation's reads and a run's new tables go out at once, because they decide its next write.
     fn handle_budget_usage(&self, report: v1::UsageReport, now: writ_model::Timestamp) {
         let Some(environment) = &self.subscriber.environment else { return };
         let Some(reads) = self.fleet.record_usage(environment, &self.subscriber.name, report, now)
@@ -420,9 +424,10 @@ impl Subscription {
             | FromEdge::Ack(_)
             | FromEdge::Reject(_)
             | FromEdge::Heartbeat(_) => true,
-            FromEdge::LiveSessions(_) | FromEdge::SessionEnded(_) | FromEdge::Usage(_) => {
-                self.subscriber.kind == NodeKind::Edge
-            }
+            FromEdge::LiveSessions(_)
+            | FromEdge::SessionEnded(_)
+            | FromEdge::Usage(_)
+            | FromEdge::RunUsage(_) => self.subscriber.kind == NodeKind::Edge,
         }
     }
 

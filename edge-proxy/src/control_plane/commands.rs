@@ -140,6 +140,9 @@ fn execute_command(
         }
         NodeCommand::Drain(order) => drain.apply_drain_or_resume(order),
         NodeCommand::Usage(report) => usage.merge_report(&report),
+        NodeCommand::RunUsage(request) => {
+            follower.replies.send_run_usage(usage.exchange_run_usage(request));
+        }
         NodeCommand::Templates(changes) => databases.set_approved_templates(changes),
         NodeCommand::EndSession(order) => {
             let outcome = listing::end_session(sessions, order);

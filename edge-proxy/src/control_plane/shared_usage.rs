@@ -35,6 +35,8 @@ struct UsageSyncState {
     table: UsageTable,
     /// The number of the last change that was reported to the control plane.
     last_reported: u64,
+    /// The number of the last change that is on disk.
+    last_saved: u64,
     report_count: u32,
 }
 
@@ -72,23 +74,53 @@ impl SharedUsage {
         }
     }
 
-    /// Saves this edge's budget usage to disk, and builds a report of it for the control plane,
-    /// which shares it with the other edges. Returns `None` if there is nothing to report.
-    pub(crate) fn save_and_build_report(&self) -> Option<v1::UsageReport> {
+    /// Saves the counts of a run that the control plane has sent, and returns the answer with this edge's counts.
+    pub(crate) fn exchange_run_usage(&self, request: v1::RunUsage) -> v1::RunUsage {
+        let v1::RunUsage { number, run, usage } = request;
+        self.merge_report(&usage.unwrap_or_default());
+
+        let mut state = self.sync_state.lock();
+        self.merge_local_usage(&mut state);
+        self.save(&mut state);
+        v1::RunUsage { number, usage: Some(state.table.report_of_run(&run)), run }
+    }
+
+    /// Copies this process's usage into the table of all edges' usage. Returns true if any count has grown.
+    fn merge_local_usage(&self, state: &mut UsageSyncState) -> bool {
         let now = (self.clock)();
 
-        // Collect this process's usage for each principal, budget and minute.
         let mut counts = Vec::new();
         for (principal, budget, steps) in self.ledger.local_usage(now) {
             for (minute, usage) in steps {
                 counts.push(count_to_wire(&self.process, &principal, &budget, minute, usage));
             }
         }
-        let local_usage = v1::UsageReport { counts };
+        state.table.merge(&v1::UsageReport { counts }, now)
+    }
 
-        // `table` has the known usage of all edges, and gives each change a sequence number.
+    /// Saves the table if it has changed, so that a restart does not reset the budgets.
+    fn save(&self, state: &mut UsageSyncState) {
+        let last_change = state.table.last_change_seq();
+        if last_change == state.last_saved {
+            return;
+        }
+
+        let bytes = state.table.to_report().encode_to_vec();
+        match files::write(&self.path, &bytes) {
+            Ok(()) => state.last_saved = last_change,
+            Err(error) => {
+                tracing::warn!(%error, "could not save budget usage; it will be lost on restart");
+            }
+        }
+    }
+
+    /// Saves this edge's budget usage to disk, and builds a report of it for the control plane,
+    /// which shares it with the other edges. Returns `None` if there is nothing to report.
+    pub(crate) fn save_and_build_report(&self) -> Option<v1::UsageReport> {
         let mut state = self.sync_state.lock();
-        let has_new_counts = state.table.merge(&local_usage, now);
+        if self.merge_local_usage(&mut state) {
+            self.save(&mut state);
+        }
 
         // A report normally has only the changes since the previous one. Some have all counts, in
         // case the control plane has restarted.
@@ -96,21 +128,10 @@ impl SharedUsage {
         let reported_up_to = if is_full_report { 0 } else { state.last_reported };
         state.report_count = state.report_count.wrapping_add(1);
 
-        let mut report = None;
-        let unreported = state.table.changes_since(reported_up_to, Some(&self.process));
-        if let Some((changes, last_change)) = unreported {
-            state.last_reported = last_change;
-            report = Some(changes);
-        }
-
-        // Save the table, so that a restart does not reset the budgets.
-        if has_new_counts {
-            let bytes = state.table.to_report().encode_to_vec();
-            if let Err(error) = files::write(&self.path, &bytes) {
-                tracing::warn!(%error, "could not save budget usage; it will be lost on restart");
-            }
-        }
-        report
+        let (changes, last_change) =
+            state.table.changes_since(reported_up_to, Some(&self.process))?;
+        state.last_reported = last_change;
+        Some(changes)
     }
 }
 

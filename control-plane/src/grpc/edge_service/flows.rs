@@ -1,18 +1,22 @@
-//! Records flows of sensitive data, and answers once every edge masks their targets (E12).
+//! Records flows of sensitive data, and answers once every edge masks their targets (E12). Also tells the edges what a
+//! run has read.
 
 use std::time::{Duration, Instant};
 
+use futures::future::try_join_all;
 use tonic::Status;
 use writ_control_core::databases::DatabaseCommand;
 use writ_control_core::{ActorName, Command, ControlState, NodeKind};
 use writ_model::config::StaleConfigAction;
 use writ_model::flow::ColumnFlow;
-use writ_model::{DatabaseName, EdgeId, EnvironmentName, Epoch, Timestamp};
+use writ_model::{DatabaseName, DelegationId, EdgeId, EnvironmentName, Epoch, Timestamp};
 use writ_proto::v1;
+use writ_proto::v1::control_to_edge::Message as ToEdge;
 
 use crate::auth::nodes::CallingNode;
 use crate::convert::{parse_id, to_model, to_status};
 use crate::fleet::FleetTracker;
+use crate::fleet::edge_connections::EdgeConnections;
 use crate::leader::LeaderHandle;
 
 /// The longest wait for the edges to apply new tags.
@@ -24,6 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub(super) struct FlowPublisher<'a> {
     pub(super) leader: &'a LeaderHandle,
     pub(super) fleet: &'a FleetTracker,
+    pub(super) connections: &'a EdgeConnections,
     pub(super) caller: CallingNode,
 }
 
@@ -32,7 +37,16 @@ impl FlowPublisher<'_> {
     ///
     /// If an edge does not confirm in time, the flows stay pending, and the next attempt waits for that edge again.
     pub(super) async fn publish(&self, request: v1::PublishFlowsRequest) -> Result<(), Status> {
-        let v1::PublishFlowsRequest { database, flows, principal, are_decided } = request;
+        let v1::PublishFlowsRequest { database, flows, principal, are_decided, reading_run } =
+            request;
+        let deadline = Instant::now() + EDGE_WAIT_MAX;
+        if !reading_run.is_empty() {
+            self.share_run_usage(&parse_id("run", &reading_run)?, deadline).await?;
+        }
+        if flows.is_empty() {
+            return Ok(());
+        }
+
         let database: DatabaseName = parse_id("database", &database)?;
         let principal = parse_id("principal", &principal)?;
         let flows: Vec<ColumnFlow> = flows.into_iter().map(to_model).collect::<Result<_, _>>()?;
@@ -54,7 +68,6 @@ impl FlowPublisher<'_> {
             return Err(Status::failed_precondition("the copy has not been decided"));
         }
 
-        let deadline = Instant::now() + EDGE_WAIT_MAX;
         if let Some(through) = recorded.awaited_epoch(&flows) {
             self.wait_for_all_edges(&entry.environment, through, deadline).await?;
             let confirm = DatabaseCommand::ConfirmFlows { database: key, through };
@@ -65,6 +78,53 @@ impl FlowPublisher<'_> {
         let latest = self.leader.state().epoch;
         while !self.fleet.has_applied_epoch(&self.caller.name, latest) && Instant::now() < deadline
         {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until every connected edge has saved what `run` has read and created, through whichever edge.
+    ///
+    /// An edge that is down gets those counts when it connects. Waiting for it would stop every job that reads sensitive data.
+    async fn share_run_usage(&self, run: &DelegationId, deadline: Instant) -> Result<(), Status> {
+        let Some(environment) = &self.caller.enrolled.environment else {
+            return Err(Status::permission_denied("only an edge serves runs"));
+        };
+        let state = self.leader.state();
+        let nodes = state.nodes.iter().filter(|(_, node)| {
+            node.kind == NodeKind::Edge && node.environment.as_ref() == Some(environment)
+        });
+        let edges: Vec<&EdgeId> = nodes.map(|(name, _)| name).collect();
+
+        // The first round collects the counts, and the second distributes them.
+        for _ in 0..2 {
+            let usage = self.fleet.usage_of_run(environment, run.as_str());
+            let request = v1::RunUsage { number: 0, run: run.to_string(), usage: Some(usage) };
+            let exchanges = edges.iter().map(|edge| self.exchange_usage(edge, &request, deadline));
+            try_join_all(exchanges).await?;
+        }
+        Ok(())
+    }
+
+    async fn exchange_usage(
+        &self,
+        edge: &EdgeId,
+        request: &v1::RunUsage,
+        deadline: Instant,
+    ) -> Result<(), Status> {
+        let make_query = |number| ToEdge::RunUsage(v1::RunUsage { number, ..request.clone() });
+
+        // The caller has the new counts, so it must answer.
+        while *edge == self.caller.name || self.connections.is_connected(edge) {
+            let problem = self.connections.query_edge(edge, make_query).await.problem;
+            if problem.is_empty() {
+                break;
+            }
+            if Instant::now() >= deadline {
+                return Err(Status::failed_precondition(format!(
+                    "the edge {edge} has not confirmed it; restart that edge, or stop it"
+                )));
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())

@@ -285,7 +285,8 @@ impl EdgeService for EdgeHandler {
         request: Request<v1::PublishFlowsRequest>,
     ) -> Result<Response<v1::PublishFlowsReply>, Status> {
         let caller = auth::calling_node(&request)?;
-        let publisher = FlowPublisher { leader: &self.leader, fleet: &self.fleet, caller };
+        let Self { leader, fleet, connections, .. } = self;
+        let publisher = FlowPublisher { leader, fleet, connections, caller };
         publisher.publish(request.into_inner()).await?;
         Ok(Response::new(v1::PublishFlowsReply {}))
     }

@@ -61,14 +61,11 @@ impl FlowTrace<'_> {
 
     /// Adds to `flows` the sensitive values that the session's program receives unmasked.
     pub(super) fn settle_returned_values(&self, flows: &mut StatementFlows) {
-        let (Some(program), Some(delegated)) = (self.context.program(), self.context.delegated)
-        else {
-            return;
-        };
+        let Some(program) = self.context.program() else { return };
         flows.depends_on_literal = self.depends_on_literal;
 
         for (source, tags) in self.returned.iter().filter(|(it, _)| !self.context.is_masked(it)) {
-            flows.returned_tags.extend(tags.difference(&delegated.has_read).cloned());
+            flows.returned_tags.extend(tags.iter().cloned());
             if *source != program {
                 let flow = ColumnFlow {
                     target: program.clone(),

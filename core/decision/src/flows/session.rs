@@ -1,10 +1,10 @@
 //! What a session's earlier statements mean for the flows of its later ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::fmt::Debug;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use writ_model::flow::ALL_COLUMNS;
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
 use super::rows::Sources;
@@ -14,9 +14,6 @@ use super::trace::{TableName, TableShape};
 const RETAINED_COLUMNS_MAX: usize = 16_384;
 /// The most temporary tables whose columns are remembered.
 const SHAPES_MAX: usize = 1_024;
-
-/// The most columns that are remembered for a run. Further ones count as existing.
-const RUN_COLUMNS_MAX: usize = 50_000;
 
 /// The columns that existed when a deployment started, by their table's OID, their number and their name.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -49,23 +46,10 @@ impl ColumnBaseline {
     }
 }
 
-/// The columns that one run has created through this edge, by name. Its sessions share them.
-#[derive(Debug, Default)]
-pub struct RunColumns(Mutex<BTreeSet<ColumnRef>>);
-
-impl RunColumns {
-    pub(super) fn contains(&self, column: &ColumnRef) -> bool {
-        let columns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        columns.contains(column)
-            || columns.contains(&ColumnRef { column: ALL_COLUMNS.to_owned(), ..column.clone() })
-    }
-
-    fn add(&self, created: &BTreeSet<ColumnRef>) {
-        let mut columns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if columns.len() < RUN_COLUMNS_MAX {
-            columns.extend(created.iter().cloned());
-        }
-    }
+/// The columns that one run has created in one database, through any edge.
+pub trait RunColumns: Debug + Send + Sync {
+    /// Returns true if the run has created a column with this name, or its whole table.
+    fn contains(&self, column: &ColumnRef) -> bool;
 }
 
 /// What one statement leaves in its session.
@@ -88,7 +72,7 @@ pub struct SessionFlowState {
     /// The columns from before the session's deployment, if it has one. All others count as new.
     pub baseline: Option<Arc<ColumnBaseline>>,
     /// The columns that the session's run has created, if it has one. They count as new.
-    pub run: Option<Arc<RunColumns>>,
+    pub run: Option<Arc<dyn RunColumns>>,
 }
 
 impl SessionFlowState {
@@ -113,9 +97,6 @@ impl SessionFlowState {
     /// Remembers what a statement leaves in the session. Returns true if that can change later decisions.
     pub fn note_forwarded(&mut self, flows: &super::StatementFlows) -> bool {
         let RetainedValues { sources, shapes } = &flows.retained;
-        if let Some(run) = &self.run {
-            run.add(&flows.created);
-        }
 
         if self.retained.shapes.len() + shapes.len() > SHAPES_MAX {
             self.retained.shapes.clear();

@@ -32,10 +32,10 @@ pub struct StatementFlows {
     unmasking_renames: Vec<ColumnFlow>,
     /// All flows of the statement, for the audit log.
     pub lineage: BTreeSet<(FlowKind, ColumnFlow)>,
-    /// The tags of the values that the session's run or deployment receives unmasked for the first time.
+    /// The tags of the values that the session's run or deployment receives unmasked.
     pub returned_tags: BTreeSet<Tag>,
-    /// The columns that the statement creates, if it belongs to a run.
-    pub(super) created: BTreeSet<ColumnRef>,
+    /// The columns that the statement creates, if it belongs to a run. A new table is listed once, with [`ALL_COLUMNS`].
+    pub created: BTreeSet<ColumnRef>,
     pub(super) depends_on_literal: bool,
     pub(super) retained: RetainedValues,
 }
@@ -49,13 +49,12 @@ impl StatementFlows {
             exposures,
             unmasking_renames,
             lineage: _,
-            returned_tags,
+            returned_tags: _,
             created,
             depends_on_literal,
             retained,
         } = self;
         [unpublished, exposures, unmasking_renames].iter().all(|flows| flows.is_empty())
-            && returned_tags.is_empty()
             && created.is_empty()
             && !depends_on_literal
             && *retained == RetainedValues::default()
@@ -104,7 +103,7 @@ impl FlowTrace<'_> {
         self.settle_returned_values(&mut flows);
         self.store_program_values(&mut flows);
         if context.session.run.is_some() {
-            flows.created = self.created;
+            flows.created = self.created_tables_and_columns();
         }
 
         for (target, StoredValues { sources, is_new }) in self.stored {

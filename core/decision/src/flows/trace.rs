@@ -310,6 +310,8 @@ pub struct FlowTrace<'a> {
     parents: BTreeMap<TableName, TableName>,
     /// The permanent columns that the query string has created. The name is [`ALL_COLUMNS`] where it is not known.
     pub(super) created: BTreeSet<ColumnRef>,
+    /// The permanent tables that the query string has created.
+    created_tables: BTreeSet<TableName>,
     /// The sources of the values that the client receives.
     pub(super) returned: Sources,
     /// True if the same SQL with other literals could return sensitive values.
@@ -328,6 +330,7 @@ impl<'a> FlowTrace<'a> {
             written_views: BTreeMap::new(),
             parents: BTreeMap::new(),
             created: BTreeSet::new(),
+            created_tables: BTreeSet::new(),
             returned: Sources::default(),
             depends_on_literal: false,
         }
@@ -544,10 +547,22 @@ impl<'a> FlowTrace<'a> {
         }
 
         let shape = self.shape_of(table);
+        self.created_tables.insert(table.clone());
         self.created.extend(shape.columns.iter().map(|column| table.column(&column.name)));
         if !shape.is_exact {
             self.created.insert(table.column(ALL_COLUMNS));
         }
+    }
+
+    /// Returns the created columns, with [`ALL_COLUMNS`] in place of those of a new table.
+    pub(super) fn created_tables_and_columns(&self) -> BTreeSet<ColumnRef> {
+        let mut created = BTreeSet::new();
+        for column in &self.created {
+            let table = TableName::new(&column.schema, &column.relation);
+            let is_new_table = self.created_tables.contains(&table);
+            created.insert(if is_new_table { table.column(ALL_COLUMNS) } else { column.clone() });
+        }
+        created
     }
 
     /// Records a new partition or child table. What is stored in it is also stored in `parent`.

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::approval::deployment::DeploymentTerms;
-use crate::ids::{DelegationId, JobName, PrincipalId, Tag};
+use crate::digest::DigestBuilder;
+use crate::ids::{ColumnRef, DatabaseName, DelegationId, JobName, PrincipalId, Tag};
 use crate::limits::{Budget, BudgetWindow, Usage, UsageCounter};
 use crate::time::{DurationMs, Timestamp};
 
@@ -84,11 +85,15 @@ pub enum DelegationMeter<'a> {
     Statements,
     /// Nonzero once the delegation has read a column with this tag.
     Read(&'a Tag),
+    /// Nonzero once the run has created this column in this database. A whole table has the column `*`.
+    Created(&'a DatabaseName, &'a ColumnRef),
 }
 
 const ROWS_CHANGED_SUFFIX: &str = "/rows-changed";
 const STATEMENTS_SUFFIX: &str = "/statements";
 const TAG_READ_INFIX: &str = "/read/";
+/// A run can have thousands of these counters. They sort after the others, so that a search for those ends early.
+const CREATED_INFIX: &str = "/table/";
 
 impl DelegationId {
     /// Returns the counter behind `meter`.
@@ -99,6 +104,9 @@ impl DelegationId {
             DelegationMeter::RowsChanged => self.budget_rule_id(&[ROWS_CHANGED_SUFFIX]),
             DelegationMeter::Statements => self.budget_rule_id(&[STATEMENTS_SUFFIX]),
             DelegationMeter::Read(tag) => self.budget_rule_id(&[TAG_READ_INFIX, tag.as_str()]),
+            DelegationMeter::Created(database, column) => {
+                self.budget_rule_id(&[CREATED_INFIX, &column_digest(database, column)])
+            }
         };
         UsageCounter::Budget { rule, span: BudgetWindow::Delegation }
     }
@@ -108,6 +116,19 @@ impl DelegationId {
     pub fn is_tag_read_counter(name: &str) -> bool {
         name.contains(TAG_READ_INFIX)
     }
+
+    /// Returns true if a counter with this name records that a run has created a table or a column.
+    #[must_use]
+    pub fn is_creation_counter(name: &str) -> bool {
+        name.starts_with(RUN_ID_PREFIX) && name.contains(CREATED_INFIX)
+    }
+}
+
+/// Returns 32 hexadecimal digits that stand for a column, whose own name may not fit in that of a counter.
+fn column_digest(database: &DatabaseName, column: &ColumnRef) -> String {
+    let mut digest = DigestBuilder::new("writ created column v1");
+    digest.field(database.as_str()).field(column);
+    digest.finish().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }
 
 impl Delegation {
@@ -140,12 +161,13 @@ pub struct DelegationUsage {
 }
 
 impl DelegationUsage {
-    /// Adds the value of `counter`. Returns false if the counter is not one of delegation `id`.
+    /// Adds the value of `counter`. Returns false if the counter is not part of the usage of delegation `id`.
     pub fn add(&mut self, id: &DelegationId, counter: &UsageCounter, usage: Usage) -> bool {
         let UsageCounter::Budget { rule, span } = counter else { return false };
         let Some(meter) = rule.as_str().strip_prefix(id.as_str()) else { return false };
         let add = |total: &mut u64, amount| *total = total.saturating_add(amount);
         match meter {
+            _ if meter.starts_with(CREATED_INFIX) => return false,
             // A policy rule that is named like the delegation has another window.
             _ if *span != BudgetWindow::Delegation || usage == Usage::default() => {}
             "" => {

@@ -346,6 +346,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         };
 
         if let Some(flows) = &decision.flows {
+            budgets.note_created_columns(&flows.created, now);
             for flow in enforcer.admission.take_unrecorded_flows(flows) {
                 enforcer.recorder.write_flow(number, &flow, journal, now);
             }

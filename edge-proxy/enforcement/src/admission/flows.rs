@@ -1,4 +1,6 @@
 //! Keeps a statement that copies sensitive data waiting until every edge masks its targets (E12).
+//!
+//! A run's first read of a tag waits in the same way, because the run may write the data back through another edge.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +8,7 @@ use std::sync::Arc;
 use writ_audit::lineage::FlowEnds;
 use writ_decision::flows::StatementFlows;
 use writ_model::flow::{ColumnFlow, FlowKind};
-use writ_model::{DurationMs, PrincipalKind};
+use writ_model::{DurationMs, PrincipalKind, Tag};
 
 use super::attempt::{AdmissionAttempt, Outcome};
 use super::engine::{AdmissionEvent, Engine, HoldPlan};
@@ -15,6 +17,7 @@ use super::{Admission, messages};
 use crate::approval::ApprovalPurpose;
 use crate::decision::EngineDecision;
 use crate::diagnostic::DiagnosticMessage;
+use crate::usage::Budgets;
 
 /// The time for which the request about an exposure stays open if its statement cannot wait. A job that fails at night is
 /// decided the next day.
@@ -32,6 +35,8 @@ pub struct FlowPublication {
     pub flows: Vec<ColumnFlow>,
     /// True if an approver has decided the flows, so that they must be recorded already.
     pub are_decided: bool,
+    /// The tags that the session's run or deployment is about to read, and that the other edges must learn of first.
+    pub read_tags: BTreeSet<Tag>,
 }
 
 /// The publications of a session.
@@ -95,8 +100,11 @@ impl<D> Admission<D> {
     /// Delivers the answer to the publication `number`.
     pub(super) fn end_tag_wait(&mut self, number: u64, result: Result<(), String>) {
         if let Some(wait) = self.tag_wait_mut().filter(|it| it.publication.number == number) {
-            let flows = &wait.publication.flows;
-            let result = result.map_err(|reason| messages::tags_unconfirmed_error(flows, &reason));
+            let FlowPublication { flows, read_tags, .. } = &*wait.publication;
+            let result = result.map_err(|reason| match flows.is_empty() {
+                true => messages::read_unshared_error(read_tags, &reason),
+                false => messages::tags_unconfirmed_error(flows, &reason),
+            });
             wait.result.get_or_insert(result);
         }
     }
@@ -114,28 +122,41 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     #[inline]
     pub(super) fn publish_own_flows(&mut self) -> TagProgress {
         let decision = self.decision;
+        let Some(flows) = &decision.flows else { return TagProgress::Ready };
+
+        let cx = self.engine.context();
+        let read_tags = cx.budgets.note_program_read(&flows.returned_tags, cx.now);
         let are_decided = false;
-        match &decision.flows {
-            None => TagProgress::Ready,
-            Some(flows) => self.publish_flows(&flows.unpublished, are_decided),
-        }
+        self.publish_flows(&flows.unpublished, read_tags, are_decided)
     }
 
     #[cold]
-    fn publish_flows(&mut self, flows: &[ColumnFlow], are_decided: bool) -> TagProgress {
-        if flows.is_empty() {
+    fn publish_flows(
+        &mut self,
+        flows: &[ColumnFlow],
+        read_tags: BTreeSet<Tag>,
+        are_decided: bool,
+    ) -> TagProgress {
+        if flows.is_empty() && read_tags.is_empty() {
             return TagProgress::Ready;
         }
 
-        let admission = &mut self.engine.context().enforcer.admission;
+        let cx = self.engine.context();
+        let admission = &mut cx.enforcer.admission;
         if let Some(TagWait { publication, result }) = admission.tag_wait() {
             // Tags can arrive before the answer does, so the statement may need fewer flows by now.
             let is_included =
                 |flow| publication.flows.iter().any(|it: &ColumnFlow| it.covers(flow));
+            let is_covered =
+                flows.iter().all(is_included) && read_tags.is_subset(&publication.read_tags);
+
             match result {
                 None => return TagProgress::Waiting,
                 Some(Err(error)) => return TagProgress::Failed(error.clone()),
-                Some(Ok(())) if flows.iter().all(is_included) => return TagProgress::Ready,
+                Some(Ok(())) if is_covered => {
+                    cx.budgets.note_reads_shared(&read_tags);
+                    return TagProgress::Ready;
+                }
                 Some(Ok(())) => {}
             }
         }
@@ -143,7 +164,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let publications = admission.publications.get_or_insert_default();
         publications.count += 1;
         let number = publications.count;
-        let publication = Arc::new(FlowPublication { number, flows: flows.to_vec(), are_decided });
+        let flows = flows.to_vec();
+        let publication = Arc::new(FlowPublication { number, flows, are_decided, read_tags });
         publications.current =
             Some(TagWait { publication: Arc::clone(&publication), result: None });
         self.engine.emit(AdmissionEvent::PublishFlows(publication));
@@ -185,7 +207,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
             // The decision arrives before the configuration that has its effect.
             let are_decided = true;
-            let error = match self.publish_flows(asked, are_decided) {
+            let error = match self.publish_flows(asked, BTreeSet::new(), are_decided) {
                 TagProgress::Waiting => return None,
                 TagProgress::Failed(error) => error,
                 TagProgress::Ready => messages::tags_unconfirmed_error(

@@ -1,7 +1,9 @@
 //! The errors and notices about held statements.
 
+use std::collections::BTreeSet;
+
 use writ_model::flow::{ColumnFlow, describe_flows};
-use writ_model::{ApprovalId, ApprovalStep, HoldTerms, Verdict, sqlstate};
+use writ_model::{ApprovalId, ApprovalStep, HoldTerms, Tag, Verdict, sqlstate};
 
 use crate::decision::StatementDecision;
 use crate::diagnostic::DiagnosticMessage;
@@ -90,6 +92,19 @@ pub(super) fn tags_unconfirmed_error(flows: &[ColumnFlow], reason: &str) -> Diag
         format!(
             "the statement would copy {}, and every edge needs the new tags first: {reason}",
             describe_flows(flows)
+        ),
+        "nothing was sent to the database; run the statement again once that is fixed",
+    )
+}
+
+/// Returns the error for a read that the other edges could not be told of.
+pub(super) fn read_unshared_error(tags: &BTreeSet<Tag>, reason: &str) -> DiagnosticMessage {
+    let tags: Vec<&str> = tags.iter().map(Tag::as_str).collect();
+    DiagnosticMessage::error(
+        sqlstate::UNAVAILABLE,
+        format!(
+            "the statement would give {} to a program, and the edges must know that first: {reason}",
+            tags.join(", ")
         ),
         "nothing was sent to the database; run the statement again once that is fixed",
     )

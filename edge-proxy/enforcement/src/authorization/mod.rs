@@ -180,8 +180,8 @@ impl Authorization {
         let delegated = client.delegated.as_deref();
         let role = mapped_role(inputs.database, &actor, delegated)?;
         let is_read_only = limits.forbids_all_changes() || client.channel.is_read_only();
-        let mut accounts =
-            UsageAccounts::new(ledger, delegated.map(|it| Arc::clone(&it.delegation)));
+        let delegation = delegated.map(|it| Arc::clone(&it.delegation));
+        let mut accounts = UsageAccounts::new(ledger, delegation, &inputs.database.name, now);
         accounts.open_accounts_for_chain(&actor, now);
         Ok(Self { client, actor, limits: Box::new(limits), role, is_read_only, accounts })
     }

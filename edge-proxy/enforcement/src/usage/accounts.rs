@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use writ_decision::flows::RunColumns;
 use writ_model::delegation::DelegationMeter;
+use writ_model::flow::ALL_COLUMNS;
 use writ_model::{
-    Actor, Budget, Delegation, Limits, PrincipalId, StatementFacts, StatementKind, Tag, Timestamp,
-    Usage,
+    Actor, Budget, ColumnRef, DatabaseName, Delegation, DelegationId, Limits, PrincipalId,
+    StatementFacts, StatementKind, Tag, Timestamp, Usage,
 };
 
 use crate::usage::ledger::{LEAKED_BITS_PER_HOUR_MAX, UsageAccount, UsageLedger};
@@ -20,11 +21,41 @@ pub struct UsageAccounts {
     accounts: Box<[(PrincipalId, Arc<UsageAccount>)]>,
     /// The session's delegation, deployment or run.
     delegation: Option<Arc<Delegation>>,
+    /// The columns that the session's run has created, if it has one.
+    run_columns: Option<Arc<CountedRunColumns>>,
+}
+
+/// The columns that a run has created. Each is a counter, so that edges share it and keep it across restarts.
+#[derive(Debug)]
+struct CountedRunColumns {
+    account: Arc<UsageAccount>,
+    run: DelegationId,
+    database: DatabaseName,
+}
+
+impl RunColumns for CountedRunColumns {
+    fn contains(&self, column: &ColumnRef) -> bool {
+        let table = ColumnRef { column: ALL_COLUMNS.to_owned(), ..column.clone() };
+        [&table, column].into_iter().any(|name| {
+            let counter = self.run.counter(DelegationMeter::Created(&self.database, name));
+            self.account.has_counter(&counter)
+        })
+    }
 }
 
 impl UsageAccounts {
-    pub(crate) fn new(ledger: Arc<UsageLedger>, delegation: Option<Arc<Delegation>>) -> Self {
-        Self { ledger, accounts: Box::default(), delegation }
+    pub(crate) fn new(
+        ledger: Arc<UsageLedger>,
+        delegation: Option<Arc<Delegation>>,
+        database: &DatabaseName,
+        now: Timestamp,
+    ) -> Self {
+        let run = delegation.as_ref().filter(|it| it.job.is_some());
+        let run_columns = run.map(|run| {
+            let account = ledger.account(&run.person, now);
+            Arc::new(CountedRunColumns { account, run: run.id.clone(), database: database.clone() })
+        });
+        Self { ledger, accounts: Box::default(), delegation, run_columns }
     }
 
     pub(crate) fn open_accounts_for_chain(&mut self, actor: &Actor, now: Timestamp) {
@@ -56,12 +87,11 @@ impl UsageAccounts {
         self.delegation().filter(|(delegation, _)| delegation.acts_for().is_some())
     }
 
-    /// Returns the columns that the session's run has created through this edge, if it belongs to a run.
+    /// Returns the columns that the session's run has created, if it belongs to a run.
     #[must_use]
-    pub fn run_columns(&self) -> Option<Arc<RunColumns>> {
-        let (run, account) =
-            self.delegation().filter(|(delegation, _)| delegation.job.is_some())?;
-        Some(account.run_columns(&run.id))
+    pub fn run_columns(&self) -> Option<Arc<dyn RunColumns>> {
+        let columns: Arc<CountedRunColumns> = self.run_columns.clone()?;
+        Some(columns)
     }
 
     /// Returns the tags that the delegation has read so far, in any session.
@@ -85,6 +115,31 @@ impl UsageAccounts {
 }
 
 impl Budgets for UsageAccounts {
+    fn note_program_read(&self, tags: &BTreeSet<Tag>, now: Timestamp) -> BTreeSet<Tag> {
+        let Some((delegation, account)) = self.delegation() else { return BTreeSet::new() };
+        let unshared = account.unshared_reads(&delegation.id, tags);
+        self.note_tags_read(&unshared, now);
+        unshared
+    }
+
+    fn note_reads_shared(&self, tags: &BTreeSet<Tag>) {
+        if let Some((delegation, account)) = self.delegation() {
+            account.note_reads_shared(&delegation.id, tags);
+        }
+    }
+
+    fn note_created_columns(&self, columns: &BTreeSet<ColumnRef>, now: Timestamp) {
+        let Some(known) = &self.run_columns else { return };
+        let CountedRunColumns { account, run, database } = &**known;
+
+        for column in columns {
+            let meter = DelegationMeter::Created(database, column);
+            if account.try_charge_delegation(run, meter, 1, 1, now) {
+                self.ledger.request_urgent_report();
+            }
+        }
+    }
+
     fn has_read_untrusted_text(&self, now: Timestamp) -> bool {
         self.tags_read(now)
             .iter()

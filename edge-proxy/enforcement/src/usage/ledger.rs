@@ -5,12 +5,11 @@
 //! bits leaked by rolled-back changes are counted across edges and restarts: the caller supplies
 //! the other edges' counts.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use writ_decision::flows::RunColumns;
 use writ_model::delegation::{DelegationMeter, DelegationUsage};
-use writ_model::{Budget, DelegationId, PrincipalId, Timestamp, Usage, UsageCounter};
+use writ_model::{Budget, DelegationId, PrincipalId, Tag, Timestamp, Usage, UsageCounter};
 
 /// The maximum number of principals with their own account. Further principals share one account,
 /// which only makes their limits stricter.
@@ -20,7 +19,7 @@ pub const ACCOUNTS_MAX: usize = 65_536;
 /// leak. Policy can override it.
 pub const LEAKED_BITS_PER_HOUR_MAX: u64 = 1_000;
 
-/// The most runs of one principal whose new columns are remembered. The columns of an earlier one count as existing.
+/// The most runs of one principal whose shared reads are remembered. An earlier one shares its reads again.
 const REMEMBERED_RUNS_MAX: usize = 128;
 
 /// Usage per window step, keyed by the minute in which the step began.
@@ -103,8 +102,8 @@ pub struct UsageAccount {
     local_total: Mutex<SlidingWindow>,
     /// The counters that are shared across edges.
     shared_counters: Mutex<BTreeMap<UsageCounter, SlidingWindow>>,
-    /// What the principal's latest runs have created. A later run has a greater ID.
-    runs: Mutex<BTreeMap<DelegationId, Arc<RunColumns>>>,
+    /// The tags that all edges know the principal's latest runs and deployments to have read. A later run has a greater ID.
+    shared_reads: Mutex<BTreeMap<DelegationId, BTreeSet<Tag>>>,
 }
 
 impl Default for UsageAccount {
@@ -112,20 +111,32 @@ impl Default for UsageAccount {
         Self {
             local_total: Mutex::new(SlidingWindow::for_counter(&UsageCounter::Bits)),
             shared_counters: Mutex::default(),
-            runs: Mutex::default(),
+            shared_reads: Mutex::default(),
         }
     }
 }
 
 impl UsageAccount {
-    /// Returns the columns that a run has created, which its sessions share.
-    pub(crate) fn run_columns(&self, run: &DelegationId) -> Arc<RunColumns> {
-        let mut runs = lock(&self.runs);
-        let columns = Arc::clone(runs.entry(run.clone()).or_default());
-        if runs.len() > REMEMBERED_RUNS_MAX {
+    /// Returns those of `tags` that some edge may not know the run to have read.
+    pub(crate) fn unshared_reads(&self, run: &DelegationId, tags: &BTreeSet<Tag>) -> BTreeSet<Tag> {
+        match lock(&self.shared_reads).get(run) {
+            Some(shared) => tags.difference(shared).cloned().collect(),
+            None => tags.clone(),
+        }
+    }
+
+    /// Remembers that all edges know the run to have read `tags`.
+    pub(crate) fn note_reads_shared(&self, run: &DelegationId, tags: &BTreeSet<Tag>) {
+        let mut runs = lock(&self.shared_reads);
+        if runs.len() >= REMEMBERED_RUNS_MAX && !runs.contains_key(run) {
             runs.pop_first();
         }
-        columns
+        runs.entry(run.clone()).or_default().extend(tags.iter().cloned());
+    }
+
+    /// Returns true if any edge is known to have charged this counter.
+    pub(crate) fn has_counter(&self, counter: &UsageCounter) -> bool {
+        lock(&self.shared_counters).contains_key(counter)
     }
 
     /// Adds rows and bytes to the principal's total usage.

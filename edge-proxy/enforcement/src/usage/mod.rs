@@ -3,7 +3,9 @@
 pub(crate) mod accounts;
 pub mod ledger;
 
-use writ_model::{Budget, Limits, PrincipalId, StatementFacts, Timestamp};
+use std::collections::BTreeSet;
+
+use writ_model::{Budget, ColumnRef, Limits, PrincipalId, StatementFacts, Tag, Timestamp};
 
 /// The remaining row and byte budgets. `None` means that there is no budget.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -48,6 +50,13 @@ pub trait Budgets {
     fn charge_changed(&self, rows: u64, now: Timestamp) -> bool;
     /// Returns true if the session's delegation has read text that outsiders can write.
     fn has_read_untrusted_text(&self, now: Timestamp) -> bool;
+    /// Remembers that the session's run or deployment receives values with these tags. Returns the tags that some edge may not
+    /// know it to have read.
+    fn note_program_read(&self, tags: &BTreeSet<Tag>, now: Timestamp) -> BTreeSet<Tag>;
+    /// Remembers that every connected edge knows the session's run or deployment to have read these tags.
+    fn note_reads_shared(&self, tags: &BTreeSet<Tag>);
+    /// Remembers that the session's run creates these columns.
+    fn note_created_columns(&self, columns: &BTreeSet<ColumnRef>, now: Timestamp);
     /// Charges the bits of masked values that rolled-back changes could have leaked.
     fn charge_bits(&self, now: Timestamp, bits: u64);
     /// Returns the remaining hourly budget for leaked bits, or `None` if there is no limit.

@@ -395,9 +395,6 @@ impl MysqlGate {
 
     /// Tells the delegation, if there is one, which tags a statement reads.
     pub(crate) fn note_tags_read(&self, decision: &MysqlDecision, now: Timestamp) {
-        if let Some(flows) = &decision.flows {
-            self.authorization().accounts().note_tags_read(&flows.returned_tags, now);
-        }
         if self.authorization().client().delegating_person().is_some() {
             self.authorization().accounts().note_tags_read(
                 &tags_read_by_statement(

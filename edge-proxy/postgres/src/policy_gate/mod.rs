@@ -565,9 +565,6 @@ impl Gate for PolicyGate {
                 used.record_statement(crate::ENGINE, facts);
             }
             let accounts = self.evaluator.inputs.authorization().accounts();
-            if let Some(flows) = &decision.flows {
-                accounts.note_tags_read(&flows.returned_tags, now);
-            }
             if let (Some(_), Ok(masks)) =
                 (delegated.delegation.acts_for(), &self.evaluator.scope.masks)
             {

@@ -14,11 +14,16 @@ impl ApprovalClient {
         session: &SessionProfile,
         notifier: ApprovalNotifier,
     ) {
+        let reading_run = match &session.delegation {
+            Some(run) if !publication.read_tags.is_empty() => run.id.to_string(),
+            _ => String::new(),
+        };
         let request = v1::PublishFlowsRequest {
             database: session.database.to_string(),
             flows: publication.flows.iter().map(Into::into).collect(),
             principal: session.principal.to_string(),
             are_decided: publication.are_decided,
+            reading_run,
         };
 
         let client = self.client();

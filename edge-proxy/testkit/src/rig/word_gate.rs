@@ -1,5 +1,6 @@
 //! A gate that decides by a statement's first word.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -22,8 +23,8 @@ use writ_model::approval::template::Template;
 use writ_model::facts::{CursorUse, SessionEffect, ValueRetention};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
-    BasisDigest, Budget, Catalog, Decision, Denial, DurationMs, Epoch, HoldTerms, Limits,
-    OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag, Timestamp, Verdict,
+    BasisDigest, Budget, Catalog, ColumnRef, Decision, Denial, DurationMs, Epoch, HoldTerms,
+    Limits, OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag, Timestamp, Verdict,
 };
 use writ_postgres::{DryRunObstacle, StatementHints};
 
@@ -450,6 +451,12 @@ impl Gate for WordGate {
 }
 
 impl Budgets for WordGate {
+    fn note_program_read(&self, _: &BTreeSet<Tag>, _: Timestamp) -> BTreeSet<Tag> {
+        BTreeSet::new()
+    }
+    fn note_reads_shared(&self, _: &BTreeSet<Tag>) {}
+    fn note_created_columns(&self, _: &BTreeSet<ColumnRef>, _: Timestamp) {}
+
     fn has_read_untrusted_text(&self, _: Timestamp) -> bool {
         false
     }
