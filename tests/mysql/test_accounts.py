@@ -122,19 +122,16 @@ def test_a_session_on_the_main_login_ends_when_its_principal_gets_masks(dev):
         assert "too many privileges" in until("the end", lambda: dana.query("SELECT 1").error).message
 
 
-def test_a_trigger_is_in_a_masked_dump_and_a_rule_can_permit_it(dev, server):
+def test_a_trigger_is_in_a_masked_dump(dev, server):
     with Connection(server.root_url + "app") as root:
         root.rows("CREATE TABLE counters (id int PRIMARY KEY, n int)")
         root.rows("CREATE TRIGGER doubles BEFORE INSERT ON counters FOR EACH ROW SET NEW.n = NEW.n * 2")
     with connect(dev) as dana:
-        until("the trigger", lambda: "app.doubles" in str(dana.query("INSERT INTO counters VALUES (0, 0)").error))
+        until("the trigger", lambda: not dana.query("INSERT INTO counters VALUES (1, 4)").error)
         dana.rows("LOCK TABLES counters READ")
         assert dana.value("SHOW TRIGGERS LIKE 'counters'") == dana.value("SHOW CREATE TRIGGER doubles") == "doubles"
         dana.rows("UNLOCK TABLES")
-        path = dev.work / "trigger.cedar"
-        path.write_text('@id("doubles") permit (principal, action == Action::"Call", resource == Function::"app/app/doubles");', encoding="utf-8")
-        dev.writ("policy", "apply", path, token="ADMIN")
-        until("the rule", lambda: not dana.query("INSERT INTO counters VALUES (1, 4)").error)
+        assert dana.value("SELECT n FROM counters") == "8"
 
 
 def test_a_trigger_that_reads_a_masked_column_cannot_signal_its_value(dev, server):
@@ -146,10 +143,6 @@ def test_a_trigger_that_reads_a_masked_column_cannot_signal_its_value(dev, serve
             root.rows(f"CREATE TRIGGER signals_{name} BEFORE INSERT ON {name}_rows FOR EACH ROW "
                       f"BEGIN DECLARE note varchar(40); SET note = {note}; {signal}; END")
         assert "113-17-1000" in str(root.query("INSERT INTO reading_rows VALUES (1)").error), "control"
-
-    path = dev.work / "signals.cedar"
-    path.write_text('@id("signals") permit (principal, action == Action::"Call", resource) when { resource.name like "signals_*" };', encoding="utf-8")
-    dev.writ("policy", "apply", path, token="ADMIN")
 
     with connect(dev) as dana:
         until("the harmless message", lambda: "out of stock" in str(dana.query("INSERT INTO plain_rows VALUES (1)").error))

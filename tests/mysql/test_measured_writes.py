@@ -114,7 +114,7 @@ def test_a_change_through_a_view_is_measured(shop):
 
 
 @mysql_only
-def test_the_tables_of_a_permitted_trigger_come_from_the_catalog(shop):
+def test_the_tables_of_a_trigger_come_from_the_catalog(shop):
     def update_with_trigger(body):
         table = shop.create_table(1)
         shop.direct(f"CREATE TRIGGER purge_{table} AFTER UPDATE ON {table} FOR EACH ROW BEGIN {body}; END")

@@ -15,7 +15,7 @@ from approvals.helpers import now, observe
 from testkit.dev import SSN, until
 
 from .servers import apply_policy, approve, as_writer, connect, direct, login_error, request_id, url_of, wait_until_classified
-from .wire import EXECUTE, LOCAL_FILES, MULTI_STATEMENTS, QUERY, Connection, ServerError
+from .wire import EXECUTE, LOCAL_FILES, QUERY, Connection, ServerError
 
 
 @pytest.fixture
@@ -414,19 +414,19 @@ def test_the_lake_has_the_statements_and_columns_of_both_engines(dev, dana):
 
 def test_unsupported_input_is_refused_and_the_session_continues(dev):
     marker = "UPDATE products SET stock = -1 WHERE id = 2"
-    with connect(dev, "ADMIN", capabilities=MULTI_STATEMENTS | LOCAL_FILES) as session:
+    with connect(dev, "ADMIN", capabilities=LOCAL_FILES) as session:
         assert not session.offered & LOCAL_FILES
         for sql in (f"SELECT 1; {marker}", f"SELECT 1 /*!50000 ; {marker} */", "/*!50000 /*!50000 SELECT 1 */ */", "SELECT 'open", b"SELECT \0",
-                    "LOAD DATA LOCAL INFILE '/etc/passwd' INTO TABLE products", "SET NAMES gbk", "SET sql_mode = 'ANSI_QUOTES'", "SET sql_mode = ORACLE",
-                    "SET sql_mode = concat('ANSI', '_QUOTES')", "SET character_set_client = latin1", "SET character_set_results = utf16", "SET GLOBAL max_connections = 1", "SELECT 1 INTO OUTFILE '/tmp/x'"):
+                    "LOAD DATA LOCAL INFILE '/etc/passwd' INTO TABLE products", "SET NAMES gbk", "SET sql_mode = 'NO_BACKSLASH_ESCAPES'", "SET sql_mode = ORACLE",
+                    "SET sql_mode = concat('ANSI_QUOTES,NO_BACKSLASH', '_ESCAPES')", "SET character_set_client = concat('sj', 'is')", "SET character_set_results = utf16", "SET GLOBAL max_connections = 1", "SELECT 1 INTO OUTFILE '/tmp/x'"):
             assert session.query(sql).error.number in (1227, 1064, 1235), sql
             assert session.rows('SELECT "a", @@character_set_client') == [("a", "utf8mb4")], sql
-        for command, body in [(0x11, b"root\0"), (0x04, b"customers\0"), (0x1B, b"\0\0"), (0x12, bytes(10)), (EXECUTE, b"\1"), (EXECUTE, bytes(9))]:
+        for command, body in [(0x11, b"root\0"), (0x04, b"customers\0"), (0x1B, b"\2\0"), (0x12, bytes(10)), (EXECUTE, b"\1"), (EXECUTE, bytes(9))]:
             session.send(command, body)
             assert session.reply().error.number in (1047, 1835, 1243), command
         assert session.value("SELECT stock >= 0 FROM products WHERE id = 2") == "1"
     recorded(dev, "reason LIKE '%the character set gbk%' AND decision = 'deny'")
-    recorded(dev, "reason LIKE '%the character set latin1' AND decision = 'deny'")
+    recorded(dev, "reason LIKE '%the character set sjis' AND decision = 'deny'")
     recorded(dev, "statement_text LIKE '%command 17%' AND decision = 'deny'")
     recorded(dev, "statement_text LIKE 'LOAD DATA LOCAL%' AND decision = 'deny'")
 

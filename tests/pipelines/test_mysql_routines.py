@@ -79,9 +79,11 @@ def test_a_routine_that_fills_an_existing_column_is_held(shop):
     define(shop, "CREATE TABLE board (id int, n int)",
            "CREATE FUNCTION publish(who int, value int) RETURNS int BEGIN INSERT INTO board VALUES (who, value); RETURN 1; END",
            "CREATE PROCEDURE refill() BEGIN DELETE FROM board; INSERT INTO board SELECT id, salary FROM staff; END",
+           "CREATE VIEW ranking AS SELECT id, n FROM board",
+           "CREATE PROCEDURE rank_all() INSERT INTO ranking SELECT id, salary FROM staff",
            "CREATE PROCEDURE nightly() IF 1 > 0 THEN CALL refill; END IF")
 
-    for call in "SELECT publish(id, salary) FROM staff", "SELECT id FROM staff WHERE publish(id, salary)", "CALL refill()", "CALL shop.nightly":
+    for call in "SELECT publish(id, salary) FROM staff", "SELECT id FROM staff WHERE publish(id, salary)", "CALL refill()", "CALL shop.nightly", "CALL rank_all()":
         error = shop.pipeline().run(call).error
         assert "staff.salary" in error and "board.n" in error, (call, error)
         shop.dev.writ("approvals", "deny", re.search(r"apr-\w+", error)[0], "--reason", "only a test", token="DBA1")

@@ -9,7 +9,7 @@ use writ_model::{
 use writ_policy::ColumnSensitivity;
 
 use crate::recent_renames::RecentRenames;
-use crate::sensitivity::{KnownColumns, needs_result_screening};
+use crate::sensitivity::{KnownColumns, column_ref, has_own_rows, needs_result_screening};
 
 const FREE_TEXT_TAG: &str = "pii.free_text";
 
@@ -43,6 +43,19 @@ impl SensitiveColumns {
             tags.entry(column.clone()).or_default().push(tag.clone());
         }
         Self { list, tags, untrusted: HashSet::new() }
+    }
+
+    /// Gives every stored column in `catalog` one tag, so that a trace finds all copies and not only those of sensitive data.
+    #[must_use]
+    pub fn of_every_column(catalog: &Catalog) -> Self {
+        let Ok(tag) = "any".parse::<Tag>() else { return Self::new(Vec::new()) };
+
+        let mut list = Vec::new();
+        for table in catalog.relations().iter().filter(|it| has_own_rows(it.kind)) {
+            let columns = table.columns.iter().map(|column| column_ref(table, &column.name));
+            list.extend(columns.map(|column| ColumnSensitivity::new(column, tag.clone())));
+        }
+        Self::new(list)
     }
 
     /// Adds the columns of `catalog` that outsiders write, and those that are derived from them. They are not masked

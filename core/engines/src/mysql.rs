@@ -12,7 +12,7 @@ use writ_model::{ColumnMasks, Denial, Relation, StatementFacts, Verdict};
 use writ_mysql::NameScope;
 use writ_mysql::catalog::TextRow;
 use writ_mysql::decision::{
-    ClassifiedMysqlCatalog, MysqlRequest, SERVER_COLUMNS, listing_of_snapshot,
+    ClassifiedMysqlCatalog, MysqlRequest, SERVER_COLUMNS, build_catalog, listing_of_snapshot,
 };
 
 use crate::clients::{
@@ -30,7 +30,8 @@ impl EngineSupport for MysqlSupport {
         classifications: &[ColumnClassification],
     ) -> Box<dyn EngineCatalog> {
         let estimates: Vec<TextRow> = snapshot.relations.iter().map(row_estimate).collect();
-        let catalog = listing_of_snapshot(&snapshot).and_then(|it| it.to_catalog(&estimates, None));
+        let catalog =
+            listing_of_snapshot(&snapshot).and_then(|it| build_catalog(&it, &estimates, None));
 
         // Without a catalog, every table is unknown, and so every statement on one is refused.
         let catalog = Arc::new(catalog.unwrap_or_default());

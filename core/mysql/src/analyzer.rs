@@ -89,6 +89,8 @@ pub(crate) struct StatementAnalyzer<'a> {
     pub(crate) session: SessionEffects,
     pub(crate) discards: BTreeSet<DiscardedData>,
     pub(crate) trigger_inserts: BTreeSet<RelationUse>,
+    /// The triggers that the statement fires, as `schema.name`.
+    pub(crate) fired_triggers: BTreeSet<String>,
     pub(crate) scan: QueryScan,
     pub(crate) tables: Vec<UsedTable<'a>>,
     pub(crate) indirect: Vec<IndirectUse<'a>>,
@@ -165,6 +167,7 @@ impl<'a> StatementAnalyzer<'a> {
             session: SessionEffects::default(),
             discards: BTreeSet::new(),
             trigger_inserts: BTreeSet::new(),
+            fired_triggers: BTreeSet::new(),
             scan: QueryScan::default(),
             tables: Vec::new(),
             indirect: Vec::new(),

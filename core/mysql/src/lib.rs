@@ -14,13 +14,14 @@ mod extent;
 pub mod hardening;
 mod masking;
 mod row_count;
+mod split;
 mod statements;
 mod syntax;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, StatementFacts};
+use writ_model::{ColumnMasks, ColumnRef, Denial, OpaqueReason, StatementFacts};
 
 use crate::analyzer::StatementAnalyzer;
 pub use crate::analyzer::may_read_server_activity;
@@ -32,10 +33,12 @@ pub use crate::masking::{
     replace_plausible_constants,
 };
 pub use crate::row_count::replace_row_count;
-pub use crate::statements::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
-pub use crate::syntax::lexer::{
-    ServerVersion, Token, TokenKind, Tokens, split_statements, tokenize,
+pub use crate::split::{split_first_statement, split_statements};
+pub use crate::statements::{
+    BEHAVIOR_VARIABLES, SINGLE_BYTE_CHARACTER_SETS, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS,
 };
+use crate::syntax::lexer::Lexer;
+pub use crate::syntax::lexer::{ServerVersion, Token, TokenKind, Tokens, tokenize};
 pub use crate::syntax::tokens::quote_name;
 
 /// The state of a session that determines how its SQL is read.
@@ -43,8 +46,10 @@ pub use crate::syntax::tokens::quote_name;
 pub struct NameScope {
     /// The default database.
     pub database: Option<String>,
-    /// True if the client sends latin1. Only string literals can then have characters outside ASCII.
+    /// True if the client sends latin1, ASCII or binary text. Only string literals can then have characters outside ASCII.
     pub is_latin1: bool,
+    /// True under the SQL mode `ANSI_QUOTES`.
+    pub has_ansi_quotes: bool,
     /// The database and the name of each temporary table.
     pub temporary_tables: BTreeSet<(String, String)>,
     /// True while `foreign_key_checks` is off.
@@ -116,6 +121,10 @@ pub struct SessionEffects {
     pub reads_earlier_values: bool,
     /// True for `SHOW WARNINGS` and `SHOW ERRORS`.
     pub shows_messages: bool,
+    /// True for `SHOW GRANTS`.
+    pub shows_grants: bool,
+    /// The reason why no rule and no approval can let the statement run.
+    pub impossibility: Option<Denial>,
     /// The request, if it is a `KILL`.
     pub kill: Option<KillStatement>,
     /// True for a `DESCRIBE` or a `SHOW` that evaluates no expression.
@@ -137,6 +146,8 @@ pub struct StatementAnalysis {
     pub sql: Vec<u8>,
     /// The SQL to send in place of `sql`, if the statement uses a table with masked columns.
     pub masked_sql: Option<Vec<u8>>,
+    /// The schema and the name of each table that `masked_sql` replaces, by its alias.
+    pub replaced_tables: BTreeMap<String, (String, String)>,
     /// True if the statement must not run with these masks, whatever policy says (E3). `facts.opaque` has the reason.
     pub is_unmaskable: bool,
     /// The columns with a constant mask that the statement filters, joins, groups or computes on (E10).
@@ -204,7 +215,8 @@ pub fn analyze(
     if text == DOLLAR_QUOTE_PROBE {
         return dollar_quote_probe_analysis();
     }
-    let tokens = match tokenize(text, catalog.version, names.is_latin1) {
+    let lexer = Lexer::new(text, catalog.version, names.is_latin1);
+    let tokens = match lexer.with_ansi_quotes(names.has_ansi_quotes).read_all() {
         Ok(tokens) => tokens,
         Err(reason) => return unreadable_statement(text, reason, masks),
     };

@@ -76,6 +76,19 @@ pub(crate) fn hide_maintenance_text(payload: &[u8]) -> Option<Vec<u8>> {
     Some(encode_text_row(&[&table, &command, &level, HIDDEN_MESSAGE]))
 }
 
+/// Returns a text row of `SHOW GRANTS` without the account's credential, which MariaDB lists. Returns `None` if the row does
+/// not have one value.
+pub(crate) fn hide_password_hash(payload: &[u8]) -> Option<Vec<u8>> {
+    const GRANT_OPTION: &str = " WITH GRANT OPTION";
+
+    let [grant] = <[String; 1]>::try_from(parse_text_row(payload)?).ok()?;
+    let Some((privileges, rest)) = grant.split_once(" IDENTIFIED ") else {
+        return Some(payload.to_vec());
+    };
+    let option = if rest.contains(GRANT_OPTION) { GRANT_OPTION } else { "" };
+    Some(encode_text_row(&[&format!("{privileges}{option}")]))
+}
+
 fn encode_text_row(values: &[&str]) -> Vec<u8> {
     let mut row = Vec::new();
     for value in values {

@@ -5,7 +5,9 @@ use std::sync::LazyLock;
 
 use writ_enforcement::DiagnosticMessage;
 use writ_model::{DurationMs, sqlstate};
-use writ_mysql::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
+use writ_mysql::{
+    BEHAVIOR_VARIABLES, SINGLE_BYTE_CHARACTER_SETS, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS,
+};
 
 /// Selects the settings. The server converts no binary string, and `LIMIT` overrides `sql_select_limit`.
 pub static SETTINGS_QUERY: LazyLock<String> = LazyLock::new(|| {
@@ -65,10 +67,20 @@ impl ReaderSettings {
         })
     }
 
-    /// Returns true if the client's SQL is in latin1, or in its subset ASCII.
+    /// Returns true if the client's SQL is in a single-byte character set, such as latin1.
     #[must_use]
     pub fn is_latin1(&self) -> bool {
         !UTF8_CHARACTER_SETS.contains(&self.client_charset.as_str())
+    }
+
+    /// Returns true if a double quote starts a name.
+    pub(crate) fn has_ansi_quotes(&self) -> bool {
+        self.sql_mode.split(',').any(|mode| mode == "ANSI_QUOTES")
+    }
+
+    /// Returns true if the server sends text as UTF-8. Without a conversion, a column is assumed to be in that encoding.
+    pub(crate) fn has_utf8_results(&self) -> bool {
+        !matches!(self.results_charset.as_str(), "ascii" | "latin1")
     }
 
     /// Returns the settings that the server applies when it prepares a statement, and not when it executes it.
@@ -82,9 +94,8 @@ impl ReaderSettings {
         values.any(|(name, value)| name == variable && matches!(value.as_str(), "0" | "OFF"))
     }
 
-    /// Returns an error if the edge cannot read SQL under these settings. Many clients log in with latin1 by default, so
-    /// a session that did may keep it.
-    pub fn check(&self, allows_latin1: bool) -> Result<(), DiagnosticMessage> {
+    /// Returns an error if the edge cannot read SQL under these settings.
+    pub fn check(&self) -> Result<(), DiagnosticMessage> {
         let refuse = |what: String, hint: &str| {
             Err(DiagnosticMessage::error(
                 sqlstate::NOT_SUPPORTED,
@@ -98,11 +109,9 @@ impl ReaderSettings {
         }
 
         let is_supported = |name: &str| {
-            UTF8_CHARACTER_SETS.contains(&name)
-                || (allows_latin1 && matches!(name, "latin1" | "ascii"))
+            UTF8_CHARACTER_SETS.contains(&name) || SINGLE_BYTE_CHARACTER_SETS.contains(&name)
         };
-        let results =
-            Some(&self.results_charset).filter(|it| !matches!(it.as_str(), "" | "binary"));
+        let results = Some(&self.results_charset).filter(|it| !it.is_empty());
         match [&self.client_charset].into_iter().chain(results).find(|it| !is_supported(it)) {
             Some(name) => refuse(format!("the character set {name}"), "use utf8mb4"),
             None => Ok(()),

@@ -10,8 +10,9 @@ use writ_edge_mysql::EdgeCall;
 use writ_edge_mysql::wire::command;
 use writ_edge_mysql::wire::error::ErrorPacket;
 use writ_edge_mysql::wire::handshake::{
-    CACHING_SHA2_PASSWORD, FAST_AUTHENTICATION, FULL_AUTHENTICATION, Greeting, LoginRequest,
-    TLS_REQUEST_BYTES, UTF8MB4_COLLATION, caching_sha2_response, capability,
+    AuthChallenge, CACHING_SHA2_PASSWORD, FAST_AUTHENTICATION, FULL_AUTHENTICATION, Greeting,
+    LoginRequest, NATIVE_PASSWORD, TLS_REQUEST_BYTES, UTF8MB4_COLLATION, caching_sha2_response,
+    capability, native_password_response,
 };
 use writ_edge_mysql::wire::reply::{ReplyPart, ReplyReader, parse_text_row};
 use writ_model::config::DatabaseEngine;
@@ -119,8 +120,12 @@ async fn relay_login(
     greeting.capabilities &= capability::OFFERED & !capability::SSL | capability::MYSQL;
     let request = check_local_password(client, &greeting, &access.password).await?;
     access.was_used.store(true, Ordering::Relaxed);
+
+    let uses_sha2 = request.method == CACHING_SHA2_PASSWORD;
     let (edge, answer) = edge.log_in(route, request).await?;
-    client.write(&FAST_AUTHENTICATION).await?;
+    if uses_sha2 {
+        client.write(&FAST_AUTHENTICATION).await?;
+    }
     client.write(&answer).await?;
     Ok(edge.stream)
 }
@@ -255,26 +260,37 @@ async fn check_local_password(
         return Err(Failure::other(message));
     };
 
-    // Only one authentication method is supported. A client that chose another must switch.
-    if request.method != CACHING_SHA2_PASSWORD {
-        client.write(&greeting.challenge.encode_switch()).await?;
-        request.response = client.read().await?;
-    }
+    // A driver that does not name its method has only the older one.
+    let is_native = matches!(request.method.as_str(), "" | NATIVE_PASSWORD);
+    let method = if is_native { NATIVE_PASSWORD } else { CACHING_SHA2_PASSWORD };
+    let challenge = AuthChallenge { method: method.to_owned(), ..greeting.challenge.clone() };
 
-    // After a switch, some clients include the nonce's zero terminator in their hash.
-    let nonce = &greeting.challenge.nonce;
-    let terminated_nonce = [nonce.as_slice(), b"\0"].concat();
-    let knows_password = proves_password(&request.response, password, nonce)
-        || proves_password(&request.response, password, &terminated_nonce);
+    // A client can wait with its response until the server asks for its own method.
+    let mut knows_password = proves_password(&request.response, password, &challenge);
+    let may_switch = request.capabilities & capability::PLUGIN_AUTH != 0;
+    if !knows_password && may_switch && request.method != CACHING_SHA2_PASSWORD {
+        client.write(&challenge.encode_switch()).await?;
+        knows_password = proves_password(&client.read().await?, password, &challenge);
+    }
     if !knows_password {
         return Err(Failure::other(WRONG_PASSWORD_MESSAGE));
     }
 
+    request.method = challenge.method;
     Ok(request)
 }
 
-/// Returns true if `response` is the `caching_sha2_password` hash of `password` and `nonce`.
-fn proves_password(response: &[u8], password: &str, nonce: &[u8]) -> bool {
-    let expected = caching_sha2_response(password.as_bytes(), nonce);
-    aws_lc_rs::constant_time::verify_slices_are_equal(response, &expected).is_ok()
+/// Returns true if `response` answers `challenge` with `password`.
+fn proves_password(response: &[u8], password: &str, challenge: &AuthChallenge) -> bool {
+    let respond = match challenge.method.as_str() {
+        NATIVE_PASSWORD => native_password_response,
+        _ => caching_sha2_response,
+    };
+
+    // After a switch, some clients include the nonce's zero terminator in their hash.
+    let terminated_nonce = [challenge.nonce.as_slice(), b"\0"].concat();
+    [&challenge.nonce, &terminated_nonce].into_iter().any(|nonce| {
+        let expected = respond(password.as_bytes(), nonce);
+        aws_lc_rs::constant_time::verify_slices_are_equal(response, &expected).is_ok()
+    })
 }

@@ -3,8 +3,8 @@
 mod deployment;
 
 use writ_control_core::{
-    ChainError, Command, EVENT_BYTES_MAX, Event, EventHash, NodeKind, Refusal, Submission, chain_events,
-    databases, decide, fleet,
+    ChainError, Command, EVENT_BYTES_MAX, Event, EventHash, NodeKind, Refusal, Submission,
+    chain_events, databases, decide, fleet,
 };
 use writ_model::ColumnRef;
 use writ_model::config::{ClassificationSource, ColumnClassification};

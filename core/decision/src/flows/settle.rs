@@ -94,6 +94,17 @@ impl StatementFlows {
 }
 
 impl FlowTrace<'_> {
+    /// Ends the trace of stored code. Returns each column that it fills with each of that column's sources.
+    #[must_use]
+    pub fn into_copies(self) -> Vec<(ColumnRef, ColumnRef)> {
+        let mut copies = Vec::new();
+        for (target, stored) in &self.stored {
+            copies
+                .extend(stored.sources.iter().map(|(source, _)| (target.clone(), source.clone())));
+        }
+        copies
+    }
+
     /// Ends the trace. Returns `None` if the statement moves no sensitive data.
     #[must_use]
     pub fn finish(mut self) -> Option<StatementFlows> {

@@ -306,6 +306,8 @@ pub struct FlowTrace<'a> {
     pub(super) has_renames: bool,
     /// The columns of the views that the query string writes through.
     written_views: BTreeMap<TableName, Row>,
+    /// The OIDs of the tables behind those views, where the statement's facts lack them.
+    view_tables: BTreeMap<TableName, Vec<u32>>,
     /// The parents of the partitions that the query string has created.
     parents: BTreeMap<TableName, TableName>,
     /// The permanent columns that the query string has created. The name is [`ALL_COLUMNS`] where it is not known.
@@ -328,6 +330,7 @@ impl<'a> FlowTrace<'a> {
             changed: BTreeMap::new(),
             has_renames: false,
             written_views: BTreeMap::new(),
+            view_tables: BTreeMap::new(),
             parents: BTreeMap::new(),
             created: BTreeSet::new(),
             created_tables: BTreeSet::new(),
@@ -480,27 +483,41 @@ impl<'a> FlowTrace<'a> {
         self.written_views.insert(table.clone(), row);
     }
 
+    /// Notes the OIDs of the tables behind a view that stored code writes. It may write any of their columns.
+    pub fn note_tables_behind_view(&mut self, view: &TableName, oids: Vec<u32>) {
+        self.view_tables.insert(view.clone(), oids);
+    }
+
     /// Stores in the tables behind a view: in the column of the same name, or else in all that the statement writes.
     fn store_through_view(&mut self, view: &TableName, column: Option<&str>, sources: &Sources) {
         let FlowContext { facts, catalog, sensitive, .. } = self.context;
         let shown = column.and_then(|name| self.written_views.get(view)?.sources_named(name));
 
-        for write in &facts.writes {
-            if !catalog.relation_by_oid(write.oid).is_some_and(|it| has_own_rows(it.kind)) {
+        let mut writes: Vec<(u32, BTreeSet<String>)> =
+            facts.writes.iter().map(|write| (write.oid, write.columns.clone())).collect();
+        if let Some(oids) = self.view_tables.get(view) {
+            let tables = oids.iter().filter_map(|oid| catalog.relation_by_oid(*oid));
+            writes = tables
+                .map(|table| (table.oid, table.columns.iter().map(|it| it.name.clone()).collect()))
+                .collect();
+        }
+
+        for (oid, columns) in writes {
+            let Some(written) = catalog.relation_by_oid(oid).filter(|it| has_own_rows(it.kind))
+            else {
                 continue;
-            }
+            };
 
             // A view can swap names, so the tags of a namesake count only if the view's column shows it.
-            let table = TableName::new(&write.schema, &write.name);
-            let namesake = column.and_then(|name| write.columns.get(name)).filter(|name| {
+            let table = TableName::new(&written.schema, &written.name);
+            let namesake = column.and_then(|name| columns.get(name)).filter(|name| {
                 let namesake = table.column(name);
                 let is_shown = shown.iter().flat_map(Sources::iter).any(|(it, _)| *it == namesake);
                 is_shown || !sensitive.tags(&namesake).iter().any(is_inherited_tag)
             });
 
-            for written in write.columns.iter().filter(|it| namesake.is_none_or(|only| only == *it))
-            {
-                self.store(&table, Some(written), sources);
+            for name in columns.iter().filter(|it| namesake.is_none_or(|only| only == *it)) {
+                self.store(&table, Some(name), sources);
             }
         }
     }

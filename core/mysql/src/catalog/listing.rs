@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::BindingDigest;
 use writ_model::digest::DigestBuilder;
 
-use super::{CatalogRows, MysqlCatalog, TextRow};
+use super::{CatalogRows, TextRow};
 
 /// The rows from which a catalog is built. They have no values of any table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,16 +87,6 @@ impl CatalogListing {
         triggers.chain(
             routines.iter().filter_map(|row| Some((row.first()?, row.get(1)?.to_lowercase()))),
         )
-    }
-
-    /// Builds the catalog. `estimates` has the rows of [`super::ROW_ESTIMATES_QUERY`].
-    #[must_use]
-    pub fn to_catalog(
-        &self,
-        estimates: &[TextRow],
-        before: Option<&MysqlCatalog>,
-    ) -> Option<MysqlCatalog> {
-        MysqlCatalog::from_rows(&self.server, &self.definitions, estimates, before)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The queries that read `information_schema`, and the catalog that their rows describe.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use writ_model::catalog::FIRST_USER_OID;
@@ -464,7 +464,7 @@ impl MysqlCatalog {
             });
         }
 
-        catalog.build_lookups();
+        catalog.build_lookups(Vec::new());
         Some(catalog)
     }
 
@@ -539,10 +539,11 @@ impl MysqlCatalog {
     ///
     /// `children` maps each table to the tables whose foreign keys refer to it. `shared` is the
     /// catalog in the engine-independent form that classification and policy use.
-    fn build_lookups(&mut self) {
+    /// `dependencies` has the columns that triggers fill.
+    pub(super) fn build_lookups(&mut self, dependencies: Vec<ColumnDependency>) {
         let mut relations = Vec::new();
-        let mut keys_and_dependencies = ImplicitCode::default();
-        let mut children = std::mem::take(&mut self.children);
+        let mut keys_and_dependencies = ImplicitCode { dependencies, ..ImplicitCode::default() };
+        let mut children: HashMap<u32, Vec<(String, String)>> = HashMap::new();
 
         for table in self.tables.values().flat_map(|tables| tables.values()) {
             relations.push(table.to_relation());

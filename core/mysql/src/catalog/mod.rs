@@ -3,6 +3,7 @@
 mod listing;
 mod load;
 mod routines;
+mod trigger_copies;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -12,8 +13,9 @@ pub use load::{
     CATALOG_QUERY_COUNT, CatalogRows, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
 };
 pub(crate) use routines::{MysqlRoutine, RoutineKind};
-use writ_model::Catalog;
+pub(crate) use trigger_copies::TriggerCopies;
 use writ_model::digest::{DigestBuilder, DigestInput};
+use writ_model::{Catalog, ColumnRef};
 
 use crate::syntax::lexer::ServerVersion;
 
@@ -206,6 +208,8 @@ pub struct MysqlCatalog {
     functions: BTreeMap<String, BTreeSet<String>>,
     /// The functions and procedures, by normalized schema, name in lowercase, and kind.
     routines: BTreeMap<(String, String, RoutineKind), MysqlRoutine>,
+    /// The triggers whose code is known, by `schema.name`. Each has the columns whose values it can leave in its session.
+    traced_triggers: HashMap<String, Vec<ColumnRef>>,
     last_oid: u32,
 }
 

@@ -27,6 +27,16 @@ pub(crate) struct MysqlRoutine {
 }
 
 impl MysqlRoutine {
+    /// Returns the routine that a trigger's body amounts to.
+    pub(crate) fn without_parameters(schema: &str, body: &str) -> Self {
+        Self { schema: schema.to_owned(), parameters: Vec::new(), body: body.to_owned() }
+    }
+
+    /// Returns true if the edge's account may not see the body.
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.body.is_empty()
+    }
+
     /// Returns the parts of the body between its semicolons.
     ///
     /// The server lists a body without the escapes of its literals, so that `'can''t'` becomes `'can't'`. They are added again.
@@ -114,9 +124,7 @@ impl MysqlCatalog {
         for row in routines {
             let [schema, _, _, body] = row.as_slice() else { continue };
             let Some(key) = self.routine_key(row) else { continue };
-            let routine =
-                MysqlRoutine { schema: schema.clone(), parameters: Vec::new(), body: body.clone() };
-            self.routines.insert(key, routine);
+            self.routines.insert(key, MysqlRoutine::without_parameters(schema, body));
         }
 
         for row in parameters {

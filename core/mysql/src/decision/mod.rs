@@ -29,6 +29,7 @@ use writ_model::{
 use writ_policy::session::deployment::DROP_RULE;
 use writ_policy::session::{PolicyContext, builtin_denial};
 
+pub use self::flows::build_catalog;
 pub use self::snapshot::{catalog_snapshot, listing_of_snapshot};
 use crate::catalog::MysqlCatalog;
 use crate::{
@@ -134,9 +135,13 @@ impl MysqlRequest<'_> {
         let forbidden_computation =
             analysis.computed_on.iter().find(|column| !self.masks.may_compute_on_mask(column));
 
-        // A denial by policy stands. Otherwise the first built-in refusal that applies is used.
+        // Nobody is asked to approve what cannot run. Otherwise a denial by policy stands, or else the first built-in
+        // refusal that applies is used.
         let mut error_code = sqlstate::REFUSED;
-        if matches!(decision.verdict, Verdict::Deny(_)) {
+        if let Some(denial) = analysis.session.impossibility.clone() {
+            error_code = sqlstate::NOT_SUPPORTED;
+            decision = Arc::new(builtin_denial(RARE_SQL_RULE, denial, self.policy.subject.epoch));
+        } else if matches!(decision.verdict, Verdict::Deny(_)) {
             error_code = self.refine_denial(&analysis.facts, Arc::make_mut(&mut decision));
         } else if let Some((refusal_code, refusal)) = self.refuse_rare_sql(&analysis) {
             error_code = refusal_code;

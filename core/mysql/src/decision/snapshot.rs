@@ -13,7 +13,7 @@ pub fn catalog_snapshot(
     estimates: &[TextRow],
     database: &Database,
 ) -> Option<CatalogSnapshot> {
-    let catalog = listing.to_catalog(estimates, None)?.shared;
+    let catalog = super::build_catalog(listing, estimates, None)?.shared;
     let search_path = std::slice::from_ref(&database.dbname);
     let shared = CatalogSnapshot::new(&catalog, &database.username, search_path);
 

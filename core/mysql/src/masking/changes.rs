@@ -116,12 +116,14 @@ impl StatementMasker<'_, '_> {
         }
 
         // LIMIT changes only the first rows, and `:=` can number the rows in a variable. Both show
-        // the order directly, unless only one row is changed.
+        // the order directly, unless only one row is changed, or the statement fixes the order.
+        let ordered_limit = self.find_limit_in_key_order(table);
+        let is_unordered_limit =
+            |at: usize| tokens.keyword(at) == "limit" && Some(at) != ordered_limit;
         let shows_order =
-            (0..tokens.len()).any(|at| tokens.keyword(at) == "limit" || tokens.is_symbol(at, b':'));
+            (0..tokens.len()).any(|at| is_unordered_limit(at) || tokens.is_symbol(at, b':'));
         if shows_order && !analyzer.changes_one_row {
-            let reason =
-                "LIMIT or := in a change would reveal their order; select the rows by their key";
+            let reason = "LIMIT or := in a change would reveal their order; select or order the rows by their primary key";
             return Err(refusal(table, reason));
         }
 
@@ -143,6 +145,29 @@ impl StatementMasker<'_, '_> {
             self.approvable.push(OpaqueReason::Comparison(name));
         }
         Ok(())
+    }
+
+    /// Returns the position of the statement's own `LIMIT`, if its `ORDER BY` has every column of the primary key of `table`.
+    fn find_limit_in_key_order(&self, table: &MysqlTable) -> Option<usize> {
+        let tokens = self.analyzer.tokens;
+        let order_at = tokens.find_keyword(0..tokens.len(), &["order"]);
+        let limit_at = tokens.find_keyword(order_at..tokens.len(), &["limit"]);
+        // With another table, a name could be that table's column.
+        if limit_at == tokens.len() || self.analyzer.scan.tables.len() != 1 {
+            return None;
+        }
+
+        let mut sort_columns = Vec::new();
+        for item in tokens.split_at_commas(order_at + 2..limit_at) {
+            let name_at = tokens.skip_qualifiers(item.start);
+            if tokens.skip_keywords(name_at + 1, &["asc", "desc"]) == item.end {
+                sort_columns.extend(possible_column(tokens, name_at));
+            }
+        }
+
+        let is_sorted =
+            |column: &String| sort_columns.iter().any(|it| it.eq_ignore_ascii_case(column));
+        table.primary_key()?.columns.iter().all(is_sorted).then_some(limit_at)
     }
 
     /// Records the masks of the columns that an `INSERT` fills.

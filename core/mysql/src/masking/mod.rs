@@ -34,6 +34,9 @@ pub const SERVER_STATISTICS_COLUMN: (&str, &str, &str) =
 /// The condition for the counters that `SERVER_STATISTICS_COLUMN` stands for. The size of a log record reveals the row that it changes.
 const STATISTICS_CONDITION: &str = "Variable_name REGEXP '^(Aborted_|Com_|Connection|Created_tmp_|Innodb_buffer_pool_(pages|read|wait)|\
     Innodb_(deadlocks|history|row_lock)|Max_used_|Open|Queries|Questions|Select_|Slaves?_(connected|running)|Slow_queries|Sort_|Table_(locks|open)|Threads_|Uptime)'";
+/// The condition for the counters that everybody may see. They count connections and commands, and no work on rows.
+const CONNECTIONS_CONDITION: &str = "Variable_name REGEXP '^(Aborted_|Connections$|Max_used_connections|Open(ed)?_tables$|Questions$|\
+    Slow_queries$|Ssl_|Threads_(cached|connected|created|running)$|Uptime)'";
 /// The column that stands for the server's other data, such as its sessions' SQL. If anything is masked, it is closed.
 pub const SERVER_DATA_COLUMN: (&str, &str, &str) = ("information_schema", "processlist", "info");
 
@@ -87,7 +90,7 @@ pub(crate) fn apply_masks(
     // A statement without edits is sent unchanged.
     let has_edits = !masker.edits.is_empty();
     let computed_on = if has_edits { masker.computed_columns() } else { Vec::new() };
-    let StatementMasker { edits, approvable, insertable_masks, .. } = masker;
+    let StatementMasker { edits, approvable, insertable_masks, replaced_tables, .. } = masker;
     let masked_sql = if has_edits { Some(splice(&analyzer.tokens.sql, edits)) } else { None };
 
     // Analyze the new SQL too, so that a fault in the rewrite cannot leak a value. The check also
@@ -103,17 +106,19 @@ pub(crate) fn apply_masks(
     // The server also handles real values when it changes rows or runs stored code. The caller
     // needs to know that, because an error message could quote them.
     let changes_masked_rows = changes::changes_masked_rows(&analyzer.facts, masks);
-    let may_signal_masked_value =
-        stored_code::may_signal_masked_value(&analyzer.facts, analyzer.catalog, masks);
+    let may_signal_masked_value = stored_code::may_signal_masked_value(masks, &analyzer);
+    let untrusted_triggers = stored_code::untrusted_triggers(masks, &analyzer);
 
     let skipped_check = analyzer.find_skipped_constraint_check();
     let StatementAnalyzer { mut facts, session, discards, trigger_inserts, .. } = analyzer;
     // Policy sees the reason for a refusal, and the lesser leaks that it can approve.
     facts.opaque.extend(unmaskable_reason);
     facts.opaque.extend(approvable);
+    facts.opaque.extend(untrusted_triggers);
     StatementAnalysis {
         facts,
         masked_sql,
+        replaced_tables,
         is_unmaskable,
         computed_on,
         reads_real_values: changes_masked_rows || mask_reads_real_values,
@@ -136,6 +141,8 @@ struct StatementMasker<'m, 'a> {
     approvable: Vec<OpaqueReason>,
     /// See [`StatementAnalysis::insertable_masks`].
     insertable_masks: BTreeSet<String>,
+    /// See [`StatementAnalysis::replaced_tables`].
+    replaced_tables: BTreeMap<String, (String, String)>,
     has_window_function: bool,
     /// True if the statement only asks for the plan of a query.
     is_plan: bool,
@@ -183,6 +190,7 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
             edits: Vec::new(),
             approvable: Vec::new(),
             insertable_masks: BTreeSet::new(),
+            replaced_tables: BTreeMap::new(),
             has_window_function: (0..tokens.len()).any(|at| tokens.keyword(at) == "over"),
         }
     }
@@ -304,21 +312,20 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
     }
 
     /// Restricts a plain `SHOW STATUS` to the counters that reveal no values. Fails for any other
-    /// `source` of counters, and if the principal may not see statistics.
+    /// `source` of counters.
     fn restrict_counters(&mut self, source: &str) -> Result<(), OpaqueReason> {
-        let words = match self.analyzer.plain_status_words.clone() {
-            Some(words) if !self.hides_statistics() => words,
-            _ => {
-                let reason = format!("{source} has counters that can reveal masked values");
-                return Err(OpaqueReason::Rewrite(reason));
-            }
+        let Some(words) = self.analyzer.plain_status_words.clone() else {
+            let reason = format!("{source} has counters that can reveal masked values");
+            return Err(OpaqueReason::Rewrite(reason));
         };
+        let condition =
+            if self.hides_statistics() { CONNECTIONS_CONDITION } else { STATISTICS_CONDITION };
 
         // The words are `STATUS` or `STATUS LIKE`. The client's pattern stays after the edit.
         let like = if words.len() > 1 { " AND Variable_name LIKE " } else { "" };
         self.edits.push(Edit {
             range: self.analyzer.tokens.span(words),
-            sql: format!("STATUS WHERE {STATISTICS_CONDITION}{like}"),
+            sql: format!("STATUS WHERE {condition}{like}"),
         });
         Ok(())
     }
@@ -441,6 +448,14 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
             "SELECT {select_list} FROM {table_name} {partition} AS {inner_alias}{hint} {lock_clause}"
         );
         self.replace_reference(reference, &query);
+
+        // The results of an alias that stands for two tables name neither.
+        let mut namesakes =
+            self.analyzer.tables.iter().filter(|it| it.reference.alias == reference.alias);
+        if namesakes.all(|it| it.table.oid == table.oid) {
+            let name = (table.schema.clone(), table.name.clone());
+            self.replaced_tables.insert(reference.alias.clone(), name);
+        }
     }
 
     /// Returns a select list of the table's columns, with a mask in place of each masked column.

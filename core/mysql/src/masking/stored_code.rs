@@ -1,23 +1,40 @@
-//! Decides whether a statement runs stored code that can see a masked value, and quote it with `SIGNAL` (E3).
+//! Decides whether the stored code that a statement runs can give a masked value to its session (E3).
+//!
+//! A trigger is otherwise trusted, because storing it needs an approval (E9).
 
-use writ_model::{ColumnMasks, OpaqueReason, StatementFacts};
+use writ_model::{ColumnMasks, OpaqueReason};
 
 use super::masks_user_data;
+use crate::analyzer::StatementAnalyzer;
 use crate::catalog::{MysqlCatalog, MysqlTable};
 
-/// Returns true if a stored function or a trigger that the statement runs can see a masked value.
-pub(super) fn may_signal_masked_value(
-    facts: &StatementFacts,
-    catalog: &MysqlCatalog,
+/// Returns the fired triggers that could leave a masked value in the session. Policy can permit each by its name.
+pub(super) fn untrusted_triggers(
     masks: &ColumnMasks,
-) -> bool {
-    facts.opaque.iter().any(|reason| {
-        let OpaqueReason::UntrustedFunction(name) = reason else { return false };
+    analyzer: &StatementAnalyzer<'_>,
+) -> Vec<OpaqueReason> {
+    let mut untrusted = Vec::new();
+    for trigger in &analyzer.fired_triggers {
+        if masks_user_data(masks) && analyzer.catalog.may_expose_masked_value(trigger, masks) {
+            untrusted.push(OpaqueReason::UntrustedFunction(trigger.clone()));
+        }
+    }
+    untrusted
+}
 
-        // The bodies of functions are not analyzed. If changes are uncounted, some triggers may be unknown too.
-        let is_unknown = facts.functions.contains(name) || facts.uncounted_changes;
-        masks_user_data(masks) && (is_unknown || !is_harmless_trigger(name, catalog, masks))
-    })
+/// Returns true if a stored function or a trigger that the statement runs can see a masked value, and quote it with `SIGNAL`.
+pub(super) fn may_signal_masked_value(
+    masks: &ColumnMasks,
+    analyzer: &StatementAnalyzer<'_>,
+) -> bool {
+    let StatementAnalyzer { facts, catalog, fired_triggers, .. } = analyzer;
+    let calls_function =
+        facts.opaque.iter().any(|reason| matches!(reason, OpaqueReason::UntrustedFunction(_)));
+
+    // If changes are uncounted, the known triggers may fire unknown ones.
+    let may_see_masked_value =
+        |name: &String| facts.uncounted_changes || !is_harmless_trigger(name, catalog, masks);
+    masks_user_data(masks) && (calls_function || fired_triggers.iter().any(may_see_masked_value))
 }
 
 /// Returns true if `qualified` is the name of a trigger that can see no masked value.

@@ -247,6 +247,7 @@ impl<'a> StatementAnalyzer<'a> {
         let mut triggers = TriggerEffects::default();
         triggers.collect(table, &self.facts.kinds, self.catalog);
         triggers.add_to_facts(&mut self.facts);
+        self.fired_triggers.extend(triggers.fired_names());
         self.trigger_inserts.extend(triggers.inserts);
         for TriggerChange { table, deletes, assigned } in triggers.changes {
             self.start_cascades(table, deletes, &assigned);

@@ -9,9 +9,11 @@ mod triggers;
 use std::collections::BTreeSet;
 
 use writ_model::facts::{SessionEffect, ValueRetention, WriteExtent};
-use writ_model::{OpaqueReason, StatementKind};
+use writ_model::{Denial, OpaqueReason, StatementKind};
 
-pub use self::session::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
+pub use self::session::{
+    BEHAVIOR_VARIABLES, SINGLE_BYTE_CHARACTER_SETS, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS,
+};
 use crate::analyzer::{IndirectUse, StatementAnalyzer, mark_unknown};
 use crate::column_uses::check_server_files;
 use crate::syntax::lexer::{TokenKind, Tokens, syntax_error};
@@ -49,6 +51,10 @@ pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
     if has_semicolon && !is_stored_code {
         analyzer.facts = writ_model::StatementFacts { statements: 2, ..Default::default() };
         mark_unknown(&mut analyzer.facts, syntax_error("a query can have only one statement"));
+        analyzer.session.impossibility = Some(Denial {
+            reason: "this query can have only one statement".to_owned(),
+            next_step: "send the statements one by one, or turn on the driver's option for multiple statements".to_owned(),
+        });
     }
 
     // MySQL reports only the number of affected rows. If that number misses some changes, there is

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use writ_model::facts::{MYSQL_BUILT_IN_SCHEMA, SessionEffect};
-use writ_model::{OpaqueReason, StatementFacts, StatementKind};
+use writ_model::{Denial, OpaqueReason, StatementFacts, StatementKind};
 
 use super::{ReadResult, unsupported};
 use crate::analyzer::{ResolvedName, StatementAnalyzer, add_system_read, merge_use, relation_use};
 use crate::syntax::lexer::{TokenKind, Tokens, syntax_error};
-use crate::{EdgeCall, KillStatement, SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN};
+use crate::{EdgeCall, KillStatement, SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, SessionEffects};
 
 /// The variables that change how the server reads SQL or encodes results. The edge checks their new values.
 const CHECKED_VARIABLES: [&str; 5] = [
@@ -20,9 +20,11 @@ const CHECKED_VARIABLES: [&str; 5] = [
     "collation_connection",
 ];
 
-/// The SQL modes that do not change where a token, a string or a statement ends.
-pub const SUPPORTED_SQL_MODES: [&str; 27] = [
+/// The SQL modes under which the edge can read SQL. Only `ANSI_QUOTES`, which `ANSI` includes, changes the tokens.
+pub const SUPPORTED_SQL_MODES: [&str; 29] = [
     "ALLOW_INVALID_DATES",
+    "ANSI",
+    "ANSI_QUOTES",
     "ERROR_FOR_DIVISION_BY_ZERO",
     "HIGH_NOT_PRECEDENCE",
     "IGNORE_BAD_TABLE_OPTIONS",
@@ -53,6 +55,9 @@ pub const SUPPORTED_SQL_MODES: [&str; 27] = [
 
 /// The names of UTF-8.
 pub const UTF8_CHARACTER_SETS: [&str; 3] = ["utf8mb4", "utf8mb3", "utf8"];
+
+/// The other supported character sets. Their bytes below 128 always stand for ASCII characters.
+pub const SINGLE_BYTE_CHARACTER_SETS: [&str; 3] = ["ascii", "binary", "latin1"];
 
 /// The variables that change what a statement does. An approval is for their values.
 pub const BEHAVIOR_VARIABLES: [&str; 12] = [
@@ -98,7 +103,7 @@ const HARMLESS_VARIABLES: [&str; 23] = [
 ];
 
 /// The forms of `SHOW` that show definitions or settings.
-const SHOWN_DEFINITIONS: [&str; 19] = [
+const SHOWN_DEFINITIONS: [&str; 21] = [
     "databases",
     "schemas",
     "tables",
@@ -117,8 +122,13 @@ const SHOWN_DEFINITIONS: [&str; 19] = [
     "events",
     "function",
     "procedure",
+    "package",
     "plugins",
+    "privileges",
 ];
+
+/// The kinds of stored code, as `SHOW CREATE` names them.
+const STORED_CODE_KINDS: [&str; 5] = ["event", "function", "package", "procedure", "trigger"];
 
 /// The forms of `SHOW` that show only counters and positions.
 const SHOWN_COUNTERS: [&str; 4] = ["status", "open", "master", "binary"];
@@ -225,7 +235,7 @@ impl StatementAnalyzer<'_> {
             // Any other form is a list of assignments, whose values are expressions.
             _ => {
                 for assignment in tokens.split_at_commas(AFTER_SET..tokens.len()) {
-                    read_assignment(tokens, assignment, &mut self.facts)?;
+                    read_assignment(tokens, assignment, &mut self.facts, &mut self.session)?;
                 }
                 self.read_expressions(StatementKind::Set, AFTER_SET);
 
@@ -244,6 +254,18 @@ impl StatementAnalyzer<'_> {
         let tokens = self.tokens;
         let modifiers = ["full", "extended", "session", "local", "global", "storage"];
         let subject_at = tokens.skip_keywords(1, &modifiers);
+
+        // Only the grants of the session's own account are shown.
+        let account_end = tokens.skip_phrase(2, &["for", "current_user"]);
+        let has_parentheses =
+            tokens.is_symbol(account_end, b'(') && tokens.is_symbol(account_end + 1, b')');
+        let grants_end = if has_parentheses { account_end + 2 } else { account_end };
+        if tokens.keyword(1) == "grants" && tokens.len() == grants_end {
+            self.session.shows_grants = true;
+            self.add_kind(StatementKind::Select);
+            return Ok(());
+        }
+
         let where_at = (subject_at..tokens.len()).find(|at| tokens.keyword(*at) == "where");
         let filter_start = where_at.unwrap_or(tokens.len());
         // The only expression allowed is the filter, and it must have no subquery.
@@ -268,12 +290,12 @@ impl StatementAnalyzer<'_> {
             _ => return Err(unsupported(tokens, subject_at + 1)),
         }
 
-        // The edge proxy runs a listing of triggers on its main database account instead of a
-        // limited one. It does so only if the listing has no filter.
-        let is_about_triggers =
-            subject == "triggers" || tokens.has_keywords(subject_at, &["create", "trigger"]);
+        // A limited account may not see stored code, so the main login shows it. A filter could
+        // call a function, and must not run there.
+        let shows_code = matches!(subject, "triggers" | "events")
+            || (subject == "create" && STORED_CODE_KINDS.contains(&tokens.keyword(subject_at + 1)));
         self.session.is_description = where_at.is_none();
-        self.session.describes_on_main_login = is_about_triggers && self.session.is_description;
+        self.session.describes_on_main_login = shows_code && self.session.is_description;
 
         // The filter can call functions, so it is analyzed like any other expression.
         self.read_expressions(StatementKind::Select, filter_start);
@@ -343,7 +365,12 @@ impl StatementAnalyzer<'_> {
 
 /// Records in `facts` the setting that one item of `SET`, such as `SESSION name = value`, changes.
 /// Fails unless a client may set that variable for its own session.
-fn read_assignment(tokens: &Tokens, item: Range<usize>, facts: &mut StatementFacts) -> ReadResult {
+fn read_assignment(
+    tokens: &Tokens,
+    item: Range<usize>,
+    facts: &mut StatementFacts,
+    session: &mut SessionEffects,
+) -> ReadResult {
     // The `@@` before a system variable is a token of its own.
     let has_prefix = tokens.kind(item.start) == TokenKind::SystemVariable;
     let start = if has_prefix { item.start + 1 } else { item.start };
@@ -370,6 +397,11 @@ fn read_assignment(tokens: &Tokens, item: Range<usize>, facts: &mut StatementFac
     // A literal value that the edge proxy does not support is refused before it runs. The value of
     // any other expression is not known yet, so the edge checks it afterwards.
     if let Some(description) = unsupported_literal(name, &tokens.text(assignment.clone())) {
+        let next_step = if name == "sql_mode" { "remove it from sql_mode" } else { "use utf8mb4" };
+        session.impossibility = Some(Denial {
+            reason: format!("Writ does not support {description}"),
+            next_step: next_step.to_owned(),
+        });
         return Err(OpaqueReason::UnknownNode(description));
     }
     facts.session.extend(effect_of_setting(tokens, name, assignment)?);
@@ -462,10 +494,9 @@ fn unsupported_literal(variable: &str, assignment: &str) -> Option<String> {
             let mode = modes.find(|it| !SUPPORTED_SQL_MODES.contains(&it.as_str()))?;
             Some(format!("the SQL mode {mode}"))
         }
-        "character_set_results" if value == "binary" => None,
         "names" | "charset" | "character" | "character_set_client" | "character_set_results" => {
             let is_supported =
-                UTF8_CHARACTER_SETS.contains(&value) || matches!(value, "latin1" | "ascii");
+                UTF8_CHARACTER_SETS.contains(&value) || SINGLE_BYTE_CHARACTER_SETS.contains(&value);
             (!is_supported).then(|| format!("the character set {value}"))
         }
         _ => None,
@@ -474,6 +505,6 @@ fn unsupported_literal(variable: &str, assignment: &str) -> Option<String> {
 
 /// Returns true if `SHOW CREATE` is supported for this kind of object.
 fn can_show_create(kind: &str) -> bool {
-    let is_code = matches!(kind, "view" | "trigger" | "function" | "procedure" | "event");
-    is_code || matches!(kind, "table" | "database" | "schema" | "sequence")
+    STORED_CODE_KINDS.contains(&kind)
+        || matches!(kind, "table" | "view" | "database" | "schema" | "sequence")
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use writ_model::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
+use writ_model::{RelationUse, StatementFacts, StatementKind};
 
 use crate::analyzer::{merge_use, relation_use};
 use crate::catalog::{MysqlCatalog, MysqlTable};
@@ -82,11 +82,12 @@ impl<'a> TriggerEffects<'a> {
         }
     }
 
-    pub(super) fn add_to_facts(&self, facts: &mut StatementFacts) {
-        // Policy can permit a trigger by its name, as it can a function.
-        let names = self.fired.iter().map(|(schema, name)| format!("{schema}.{name}"));
-        facts.opaque.extend(names.map(OpaqueReason::UntrustedFunction));
+    /// Returns `schema.name` for each trigger that fires.
+    pub(super) fn fired_names(&self) -> impl Iterator<Item = String> {
+        self.fired.iter().map(|(schema, name)| format!("{schema}.{name}"))
+    }
 
+    pub(super) fn add_to_facts(&self, facts: &mut StatementFacts) {
         facts.uncounted_changes |= self.may_outlast_rollback;
         for change in &self.changes {
             merge_use(&mut facts.writes, indirect_write(change.table));

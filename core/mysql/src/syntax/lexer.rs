@@ -84,70 +84,13 @@ pub struct Tokens {
     pub(super) names: Vec<SmolStr>,
 }
 
-/// Reads one statement.
+/// Reads one statement in which a double quote starts a string.
 pub fn tokenize(
     text: &[u8],
     version: ServerVersion,
     is_latin1: bool,
 ) -> Result<Tokens, OpaqueReason> {
-    if u32::try_from(text.len() * 2).is_err() {
-        return Err(OpaqueReason::Limit("its length".into()));
-    }
-
-    let mut lexer = Lexer::new(text, version, is_latin1);
-    while !lexer.rest.is_empty() {
-        lexer.read_next()?;
-    }
-
-    if lexer.is_in_comment {
-        return Err(syntax_error("a comment is not closed"));
-    }
-    if !lexer.open.is_empty() {
-        return Err(syntax_error("a parenthesis is not closed"));
-    }
-
-    while lexer.tokens.list.pop_if(|it| it.kind == TokenKind::Symbol(b';')).is_some() {}
-    Ok(lexer.tokens)
-}
-
-/// Splits UTF-8 text at its semicolons. Each statement keeps its comments, and empty statements are left out.
-pub fn split_statements(text: &str, version: ServerVersion) -> Result<Vec<&str>, OpaqueReason> {
-    // This pass finds unclosed comments and parentheses, which the loop below would accept.
-    let is_latin1 = false;
-    tokenize(text.as_bytes(), version, is_latin1)?;
-
-    // Token offsets refer to the SQL without comments, so track the offsets in `text` here.
-    let mut lexer = Lexer::new(text.as_bytes(), version, is_latin1);
-    let mut statements = Vec::new();
-    let mut statement_start = 0;
-    let mut statement_has_token = false;
-    while !lexer.rest.is_empty() {
-        // The lexer appends at most one token, which then has this index.
-        let token_index = lexer.tokens.list.len();
-        let token_start = text.len() - lexer.rest.len();
-        lexer.read_next()?;
-        let token_end = text.len() - lexer.rest.len();
-
-        // Whitespace and comments add no token.
-        let Some(token) = lexer.tokens.list.get(token_index) else { continue };
-        if token.kind != TokenKind::Symbol(b';') {
-            statement_has_token = true;
-            continue;
-        }
-
-        // The semicolon ends a statement. One that has only comments counts as empty.
-        if statement_has_token && let Some(statement) = text.get(statement_start..token_start) {
-            statements.push(statement.trim());
-        }
-        statement_start = token_end;
-        statement_has_token = false;
-    }
-
-    // The last statement needs no semicolon.
-    if statement_has_token && let Some(statement) = text.get(statement_start..) {
-        statements.push(statement.trim());
-    }
-    Ok(statements)
+    Lexer::new(text, version, is_latin1).read_all()
 }
 
 pub(crate) fn syntax_error(what: &str) -> OpaqueReason {
@@ -213,11 +156,14 @@ fn quoted_length(bytes: &[u8]) -> Result<usize, OpaqueReason> {
     }
 }
 
-struct Lexer<'t> {
+/// Reads the tokens of a text from its start.
+pub(crate) struct Lexer<'t> {
     rest: &'t [u8],
     version: ServerVersion,
     is_latin1: bool,
-    tokens: Tokens,
+    /// True if a double quote starts a name.
+    has_ansi_quotes: bool,
+    pub(crate) tokens: Tokens,
     /// The positions of the open parentheses.
     open: Vec<usize>,
     /// True inside an executable comment whose content counts.
@@ -225,9 +171,55 @@ struct Lexer<'t> {
 }
 
 impl<'t> Lexer<'t> {
-    fn new(text: &'t [u8], version: ServerVersion, is_latin1: bool) -> Self {
-        let tokens = Tokens { sql: Vec::with_capacity(text.len()), ..Tokens::default() };
-        Self { rest: text, version, is_latin1, tokens, open: Vec::new(), is_in_comment: false }
+    pub(crate) fn new(text: &'t [u8], version: ServerVersion, is_latin1: bool) -> Self {
+        Self {
+            rest: text,
+            version,
+            is_latin1,
+            has_ansi_quotes: false,
+            tokens: Tokens::default(),
+            open: Vec::new(),
+            is_in_comment: false,
+        }
+    }
+
+    /// Applies the SQL mode `ANSI_QUOTES`. The output has backticks in place of double quotes, so it is the same in any mode.
+    pub(crate) fn with_ansi_quotes(self, has_ansi_quotes: bool) -> Self {
+        Self { has_ansi_quotes, ..self }
+    }
+
+    /// Reads the whole text as one statement.
+    pub(crate) fn read_all(mut self) -> Result<Tokens, OpaqueReason> {
+        if u32::try_from(self.rest.len() * 4).is_err() {
+            return Err(OpaqueReason::Limit("its length".into()));
+        }
+
+        self.tokens.sql.reserve(self.rest.len());
+        while !self.rest.is_empty() {
+            self.read_next()?;
+        }
+
+        if self.is_in_comment {
+            return Err(syntax_error("a comment is not closed"));
+        }
+        if !self.open.is_empty() {
+            return Err(syntax_error("a parenthesis is not closed"));
+        }
+
+        while self.tokens.list.pop_if(|it| it.kind == TokenKind::Symbol(b';')).is_some() {}
+        Ok(self.tokens)
+    }
+
+    /// Reads through the next semicolon outside an executable comment, and returns the text after it. Returns `None` at the
+    /// end of the text, and if the text is invalid.
+    pub(crate) fn read_through_semicolon(&mut self) -> Option<&'t [u8]> {
+        loop {
+            let is_semicolon = *self.rest.first()? == b';';
+            self.read_next().ok()?;
+            if is_semicolon && !self.is_in_comment {
+                return self.open.is_empty().then_some(self.rest);
+            }
+        }
     }
 
     fn after(&self, count: usize) -> &'t [u8] {
@@ -266,6 +258,7 @@ impl<'t> Lexer<'t> {
                 self.skip_comment(b"*/".len());
             }
 
+            [b'"', ..] if self.has_ansi_quotes => self.read_ansi_name()?,
             [b'\'' | b'"', ..] => self.push(TokenKind::String, quoted_length(self.rest)?)?,
             [b'`', ..] => self.push_identifier(TokenKind::Name, quoted_length(self.rest)?)?,
             [b'@', ..] => self.read_variable()?,
@@ -328,10 +321,51 @@ impl<'t> Lexer<'t> {
         Ok(is_executed.then_some(marker_length + version_length))
     }
 
+    /// Reads a name in double quotes, in which a backslash has no meaning, and writes it with backticks.
+    fn read_ansi_name(&mut self) -> Result<(), OpaqueReason> {
+        let mut written = vec![b'`'];
+        let mut rest = self.after(1);
+        loop {
+            rest = match rest {
+                [] => return Err(syntax_error("a quote is not closed")),
+                [b'"', b'"', after @ ..] => {
+                    written.push(b'"');
+                    after
+                }
+                [b'"', after @ ..] => {
+                    self.rest = after;
+                    break;
+                }
+                [b'`', after @ ..] => {
+                    written.extend_from_slice(b"``");
+                    after
+                }
+                [byte, after @ ..] => {
+                    written.push(*byte);
+                    after
+                }
+            };
+        }
+        written.push(b'`');
+
+        // Two names whose backticks touch would be one name.
+        if self.tokens.sql.ends_with(b"`") {
+            self.tokens.sql.push(b' ');
+        }
+        self.append_identifier(TokenKind::Name, &written)?;
+        if self.rest.starts_with(b"`") {
+            self.tokens.sql.push(b' ');
+        }
+        Ok(())
+    }
+
     fn read_variable(&mut self) -> Result<(), OpaqueReason> {
         let length = match self.after(1) {
             [b'@', next, ..] if is_word_byte(next) || *next == b'`' => {
                 return self.push(TokenKind::SystemVariable, 2);
+            }
+            [b'"', ..] if self.has_ansi_quotes => {
+                return Err(syntax_error("under ANSI_QUOTES, put backticks after @"));
             }
             name @ [b'\'' | b'"' | b'`', ..] => quoted_length(name)?,
             name => count_leading(name, |byte| is_word_byte(byte) || *byte == b'.'),
@@ -436,7 +470,12 @@ impl<'t> Lexer<'t> {
     }
 
     fn push_identifier(&mut self, kind: TokenKind, length: usize) -> Result<(), OpaqueReason> {
-        let written = self.rest.get(..length).and_then(|it| std::str::from_utf8(it).ok());
+        let written = self.take(length);
+        self.append_identifier(kind, written)
+    }
+
+    fn append_identifier(&mut self, kind: TokenKind, written: &[u8]) -> Result<(), OpaqueReason> {
+        let written = std::str::from_utf8(written).ok();
         let Some(written) = written.filter(|it| it.is_ascii() || !self.is_latin1) else {
             return Err(syntax_error("a name outside ASCII needs the character set utf8mb4"));
         };
@@ -445,16 +484,20 @@ impl<'t> Lexer<'t> {
         }
         let name = super::tokens::unquote_name(written);
         let lowercase = name.chars().map(|it| it.to_ascii_lowercase());
-        self.push(kind, length)?;
+        self.append(kind, written.as_bytes())?;
         self.tokens.names.push(lowercase.collect());
         Ok(())
     }
 
     fn push(&mut self, kind: TokenKind, length: usize) -> Result<(), OpaqueReason> {
+        let written = self.take(length);
+        self.append(kind, written)
+    }
+
+    fn append(&mut self, kind: TokenKind, written: &[u8]) -> Result<(), OpaqueReason> {
         if self.tokens.list.len() == TOKENS_MAX {
             return Err(OpaqueReason::Limit(format!("{TOKENS_MAX} tokens")));
         }
-        let written = self.take(length);
         let Tokens { sql, list, names } = &mut self.tokens;
         let start = sql.len() as u32;
         sql.extend_from_slice(written);

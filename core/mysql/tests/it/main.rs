@@ -5,3 +5,4 @@ mod facts;
 mod lexer;
 mod masking;
 mod shop;
+mod split;

@@ -1,7 +1,7 @@
 //! Builds the decision on a statement, with the constant part of its audit record.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -33,6 +33,8 @@ pub struct MysqlDecision {
     pub(crate) sql: Vec<u8>,
     masked_sql: Option<Vec<u8>>,
     is_masked: bool,
+    /// See [`StatementAnalysis::replaced_tables`].
+    pub(crate) replaced_tables: BTreeMap<String, (String, String)>,
     pub(crate) session: SessionEffects,
     /// See [`MysqlOutcome::data_check`].
     pub(crate) data_check: Option<String>,
@@ -309,6 +311,7 @@ impl MysqlDecision {
             },
             sql: analysis.sql,
             masked_sql: analysis.masked_sql,
+            replaced_tables: analysis.replaced_tables,
             is_masked,
             session: analysis.session,
             data_check,

@@ -249,6 +249,14 @@ impl MysqlSession {
             return Some(DiagnosticMessage::error(NEEDS_PREPARE, reason, "prepare it again"));
         }
 
+        if let RequestForm::Execute(id, _) = &request.form
+            && self.prepared.get(id).is_some_and(|it| it.reads_differently_under(names))
+        {
+            let reason =
+                "ANSI_QUOTES or the character set has changed since the statement was prepared";
+            return Some(DiagnosticMessage::error(NEEDS_PREPARE, reason, "prepare it again"));
+        }
+
         if let Some(error) = self.gate.exposed_table_refusal(decision) {
             return Some(error);
         }
@@ -447,6 +455,17 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         // approvers would be shown.
         if let Some(error) = super::retry::find_changed_parser_settings(self.session, self.request)
         {
+            return HoldCheck::Refuse(error.with_decision(decision, None));
+        }
+
+        // A deployment's statement waits for its approval. Any other client would have to repeat the whole query.
+        if self.request.follows_other_statements
+            && self.session.gate.authorization().deployment().is_none()
+        {
+            let reason = "the statement needs an approval, but it is not the first of its query; the earlier statements have run";
+            let hint =
+                "send it by itself, or request all of them with `writ approvals request --file`";
+            let error = DiagnosticMessage::error(sqlstate::REFUSED, reason, hint);
             return HoldCheck::Refuse(error.with_decision(decision, None));
         }
 

@@ -45,7 +45,12 @@ impl MysqlSession {
             other => return self.phase = other,
         };
         match packets {
-            Ok(packets) => packets.iter().for_each(|it| self.send_to_client(it, cx)),
+            Ok(mut packets) => {
+                if let Some(last) = packets.last_mut() {
+                    self.queries.finish_reply(last);
+                }
+                packets.iter().for_each(|it| self.send_to_client(it, cx));
+            }
             Err(error) => run.refusal = Some(Box::new(error)),
         }
         self.refuse(*run, None, cx);

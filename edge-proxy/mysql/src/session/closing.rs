@@ -178,7 +178,9 @@ impl MysqlSession {
             SessionPhase::Ended => return,
             // An idle client reads the error as the reply to its next command, and the first packet
             // of a reply has the sequence number 1.
-            SessionPhase::Idle if reason != EndReason::Protocol => self.sequence = 1,
+            SessionPhase::Idle if reason != EndReason::Protocol && !self.queries.has_more() => {
+                self.sequence = 1
+            }
             SessionPhase::Idle | SessionPhase::Admitting(_) => {}
             // The edge itself is answering a statement, such as KILL.
             SessionPhase::Answering(run) => self.record_outcome(&run, is_cancelled, cx),
@@ -218,7 +220,7 @@ impl MysqlSession {
     /// Returns true if the session has no statement and no open transaction, so that ending it loses nothing.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.wants_command() && self.server.status & IN_TRANSACTION == 0
+        self.wants_command() && !self.queries.has_more() && self.server.status & IN_TRANSACTION == 0
     }
 
     /// Describes what the session is doing, for the list of active sessions. The description

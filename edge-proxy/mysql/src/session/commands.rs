@@ -16,7 +16,7 @@ use crate::wire::error::{PACKET_TOO_LARGE, UNKNOWN_COMMAND};
 use crate::wire::packet::{
     FRAME_SEQUENCE_OFFSET, FieldReader, PacketError, put_packet, read_packet,
 };
-use crate::wire::reply::ok_packet;
+use crate::wire::reply::{eof_packet, ok_packet};
 
 const REPORT_DRIVER_HINT: &str =
     "the client violated the protocol; try another driver or driver version";
@@ -35,7 +35,7 @@ fn admitting(text: &[u8], form: RequestForm) -> SessionPhase {
 }
 
 impl MysqlSession {
-    /// Reads the client's next command and starts it. Returns true if a command was consumed.
+    /// Starts the next statement of the current query, or else the client's next command. Returns true if there was one.
     pub(super) fn read_command(&mut self, input: &mut BytesMut, cx: &mut MysqlStep<'_>) -> bool {
         /// Commands are not read while this many bytes of replies wait for the client.
         const UNSENT_BYTES_MAX: usize = 256 * 1024;
@@ -44,6 +44,12 @@ impl MysqlSession {
 
         if cx.out.to_client.len() >= UNSENT_BYTES_MAX {
             return false;
+        }
+
+        let version = self.gate.state().tables.catalog.version;
+        if let Some(request) = self.queries.next_statement(version, &self.server.names) {
+            self.phase = SessionPhase::Admitting(Box::new(request));
+            return true;
         }
 
         let packet = match read_packet(input, FIRST_SEQUENCE, self.packet_bytes_max) {
@@ -106,7 +112,17 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) -> Result<(), DiagnosticMessage> {
         match code {
-            command::QUERY => self.phase = admitting(body, RequestForm::Query),
+            command::QUERY => {
+                let version = self.gate.state().tables.catalog.version;
+                let request = self.queries.start(body, version, &self.server.names);
+                self.phase = SessionPhase::Admitting(Box::new(request));
+            }
+            // The only option turns several statements in a query on (0) or off (1).
+            command::SET_OPTION => {
+                let [option @ (0 | 1), 0] = body else { return Err(malformed_refusal()) };
+                self.queries.is_enabled = *option == 0;
+                self.send_to_client(&eof_packet(self.server.status), cx);
+            }
             command::STMT_PREPARE => self.phase = admitting(body, RequestForm::Prepare),
             // A change of the default database is decided as the equivalent SQL statement.
             command::INIT_DB => {
@@ -207,10 +223,11 @@ impl MysqlSession {
         }
     }
 
-    /// Returns the bytes of parameters that wait for their execution.
+    /// Returns the bytes of parameters and statements that wait for their execution.
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
-        self.prepared.values().flat_map(|it| it.parameters.long_data.values()).map(Vec::len).sum()
+        let parameters = self.prepared.values().flat_map(|it| it.parameters.long_data.values());
+        parameters.map(Vec::len).sum::<usize>() + self.queries.waiting_bytes()
     }
 }
 

@@ -185,7 +185,7 @@ impl MysqlSession {
         // and `disclosures` records which sensitive values the client sees.
         let form = ReplyForm {
             is_binary: request.values().is_some(),
-            is_utf8: !self.server.names.is_latin1,
+            is_utf8: self.server.settings.has_utf8_results(),
             has_exact_origins: decision.has_exact_origins,
         };
         let screening = self.server.update_screening(&decision);
@@ -488,9 +488,11 @@ impl MysqlSession {
             None => SessionPhase::Idle,
         };
 
-        // A closing session waited only for this outcome. Its error answers the next command.
+        // A closing session waited only for this outcome. Its error answers the next statement or command.
         if let Some(closing) = self.closing.take() {
-            self.sequence = 1;
+            if !self.queries.has_more() {
+                self.sequence = 1;
+            }
             self.end(&closing.error, closing.reason, cx);
         }
     }
@@ -513,6 +515,7 @@ impl MysqlSession {
         if run.is_some_and(|run| run.decision.is_masked()) {
             clear_plan_flags(&mut packet);
         }
+        self.queries.finish_reply(&mut packet);
         self.send_to_client(&packet, cx);
     }
 

@@ -9,7 +9,8 @@ use writ_model::{StatementKind, sqlstate};
 use super::{RequestForm, ServerSideState, StatementRequest};
 use crate::gate::decision::MysqlDecision;
 use crate::server_messages::{
-    hide_error_text, hide_maintenance_text, hide_signaled_text, hide_warning_text,
+    hide_error_text, hide_maintenance_text, hide_password_hash, hide_signaled_text,
+    hide_warning_text,
 };
 use crate::wire::reply::ReplyPart;
 
@@ -44,11 +45,13 @@ impl ServerSideState {
             return Some(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint));
         }
 
-        // `SHOW WARNINGS` and maintenance statements return messages as rows. The edge can remove
-        // values from the text rows of a plain query, but not from the binary rows of a prepared
-        // one.
+        // `SHOW WARNINGS`, `SHOW GRANTS` and maintenance statements return messages as rows. The
+        // edge can remove values from the text rows of a plain query, but not from the binary rows
+        // of a prepared one.
         let is_prepared = !matches!(request.form, RequestForm::Query);
-        let must_hide_messages = self.hides_warnings(decision) || maintains_masked_table(decision);
+        let must_hide_messages = self.hides_warnings(decision)
+            || maintains_masked_table(decision)
+            || decision.session.shows_grants;
         if is_prepared && must_hide_messages {
             let reason = "this statement cannot be prepared, because its messages could quote data that you may not read";
             let hint = "send it as a plain query";
@@ -93,6 +96,9 @@ impl ServerSideState {
             ReplyPart::Row if self.hides_warnings(decision) => {
                 let hidden = hide_warning_text(payload, self.may_have_signaled_masked_value)?;
                 *payload = Cow::Owned(hidden);
+            }
+            ReplyPart::Row if decision.session.shows_grants => {
+                *payload = Cow::Owned(hide_password_hash(payload)?);
             }
             ReplyPart::Row if maintains_masked_table(decision) => {
                 let hidden = hide_maintenance_text(payload)?;

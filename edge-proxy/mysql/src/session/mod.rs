@@ -9,6 +9,7 @@ mod exchange;
 mod masked_values;
 mod measurement;
 mod own_statements;
+mod queries;
 mod replies;
 mod retry;
 
@@ -27,11 +28,13 @@ use writ_mysql::NameScope;
 
 pub use self::closing::{CancelCause, is_doing_long_work};
 use self::exchange::{Exchange, SessionFailure};
+use self::queries::QuerySplitter;
 use crate::gate::MysqlGate;
 use crate::gate::decision::MysqlDecision;
 use crate::outbox::{MysqlEffect, MysqlStep};
 use crate::settings::ReaderSettings;
 use crate::wire::error::ErrorPacket;
+use crate::wire::handshake::capability;
 use crate::wire::packet::{PACKET_BYTES_MAX, put_packet};
 use crate::wire::parameters::{BoundValues, ParameterState};
 
@@ -69,6 +72,8 @@ struct StatementRequest {
     has_reloaded: bool,
     /// The data check that has run for it, and whether it found no data.
     data_check: Option<(String, bool)>,
+    /// True if earlier statements of the same query have run.
+    follows_other_statements: bool,
 }
 
 impl StatementRequest {
@@ -82,6 +87,7 @@ impl StatementRequest {
             has_exceeded_approval: false,
             has_reloaded: false,
             data_check: None,
+            follows_other_statements: false,
         }
     }
 
@@ -116,10 +122,22 @@ struct PreparedStatement {
     server_id: u32,
     /// The default database and the character set when it was prepared. The server keeps both for it.
     scope: (Option<String>, bool),
+    /// True if it was prepared under `ANSI_QUOTES`.
+    has_ansi_quotes: bool,
     /// See [`ReaderSettings::parser_settings`].
     parser_settings: [String; 2],
     decided: Option<VersionedDecision>,
     parameters: ParameterState,
+}
+
+impl PreparedStatement {
+    /// Returns true if the text would have other tokens under `names`. The server prepares a statement again by itself after
+    /// DDL, and may then use the session's current settings (E1).
+    fn reads_differently_under(&self, names: &NameScope) -> bool {
+        let (_, is_latin1) = self.scope;
+        (self.has_ansi_quotes != names.has_ansi_quotes && self.text.contains(&b'"'))
+            || (is_latin1 != names.is_latin1 && !self.text.is_ascii())
+    }
 }
 
 enum SessionPhase {
@@ -139,7 +157,6 @@ struct ServerSideState {
     /// The settings at login.
     first_settings: ReaderSettings,
     names: NameScope,
-    allows_latin1: bool,
     /// The status flags of the last reply.
     status: u16,
     /// The value of `ROW_COUNT()` after the client's last statement, if the edge's own COMMIT has replaced it.
@@ -163,6 +180,7 @@ pub struct MysqlSession {
     gate: MysqlGate,
     enforcer: Enforcer<MysqlDecision, ()>,
     phase: SessionPhase,
+    queries: QuerySplitter,
     prepared: HashMap<u32, PreparedStatement>,
     server: ServerSideState,
     /// The sequence number of the next packet to the client.
@@ -179,21 +197,22 @@ pub struct MysqlSession {
 
 impl MysqlSession {
     /// Creates the session of a client that has logged in. `settings` must have passed their check, and `status` has
-    /// the server's status flags.
+    /// the server's status flags. `capabilities` has the flags of the client's login.
     #[must_use]
     pub fn new(
         gate: MysqlGate,
         profile: SessionProfile,
         settings: ReaderSettings,
         status: u16,
+        capabilities: u32,
     ) -> Self {
         let mut session = Self {
             enforcer: Enforcer::new(profile, gate.authorization().deployment()),
             gate,
             phase: SessionPhase::Idle,
+            queries: QuerySplitter::new(capabilities & capability::MULTI_STATEMENTS != 0),
             prepared: HashMap::new(),
             server: ServerSideState {
-                allows_latin1: settings.is_latin1(),
                 first_settings: settings.clone(),
                 status,
                 ..ServerSideState::default()
@@ -213,6 +232,7 @@ impl MysqlSession {
     fn apply_settings(&mut self, settings: ReaderSettings) {
         self.server.names.database = settings.database.clone();
         self.server.names.is_latin1 = settings.is_latin1();
+        self.server.names.has_ansi_quotes = settings.has_ansi_quotes();
         self.server.names.skips_foreign_keys = settings.is_off("foreign_key_checks");
         self.server.names.skips_unique_keys = settings.is_off("unique_checks");
         self.server.names.lock_wait_max = self.gate.lock_timeout.map(|it| it.0.div_ceil(1_000));
@@ -350,6 +370,7 @@ impl MysqlSession {
     }
 
     fn send_error(&mut self, error: &DiagnosticMessage, cx: &mut MysqlStep<'_>) {
+        self.queries.discard_rest();
         if self.gate.has_local_client() {
             cx.out.effects.push(MysqlEffect::Report(Box::new(error.clone())));
         }
@@ -385,7 +406,8 @@ impl MysqlSession {
         };
         let prepared_names = prepared.as_ref().map(|prepared| {
             let (database, is_latin1) = prepared.scope.clone();
-            NameScope { database, is_latin1, ..self.server.names.clone() }
+            let has_ansi_quotes = prepared.has_ansi_quotes;
+            NameScope { database, is_latin1, has_ansi_quotes, ..self.server.names.clone() }
         });
         let names = prepared_names.as_ref().unwrap_or(&self.server.names);
 

@@ -20,7 +20,9 @@ use crate::settings::{LOCK_TIMEOUT_VARIABLES, ReaderSettings};
 use crate::wire::command;
 use crate::wire::error::ErrorPacket;
 use crate::wire::parameters::ParameterState;
-use crate::wire::reply::{AUTOCOMMIT, IN_TRANSACTION, ReplyPart, ReplyReader, parse_text_row};
+use crate::wire::reply::{
+    AUTOCOMMIT, IN_TRANSACTION, ReplyPart, ReplyReader, parse_text_row, restore_original_table,
+};
 
 /// The SQLSTATE of a statement that `KILL QUERY` has stopped.
 const INTERRUPTED_SQLSTATE: &str = "70100";
@@ -136,7 +138,7 @@ impl MysqlSession {
                 if is_last {
                     exchange.last_packet = Some(payload.into_owned());
                 } else {
-                    self.send_to_client(&payload, cx);
+                    self.send_to_client(&exchange.with_original_table(payload), cx);
                 }
             }
             // The remaining steps are the edge's own statements.
@@ -229,7 +231,7 @@ impl MysqlSession {
     fn check_new_settings(&mut self, exchange: &mut Exchange) -> Result<(), SessionFailure> {
         let row = exchange.own_row.take().ok_or_else(invalid_reply_failure)?;
         let settings = ReaderSettings::from_row(row).ok_or_else(invalid_reply_failure)?;
-        let Err(error) = settings.check(self.server.allows_latin1) else {
+        let Err(error) = settings.check() else {
             self.apply_settings(settings);
             return Ok(());
         };
@@ -305,6 +307,9 @@ impl MysqlSession {
             self.plan_steps_after_statement(exchange, cx);
         } else if !is_refused {
             exchange.has_sent_packets = true;
+            if part == ReplyPart::Column {
+                payload = exchange.with_original_table(payload);
+            }
             self.send_to_client(&payload, cx);
         }
         Some(())
@@ -335,6 +340,14 @@ impl MysqlSession {
 }
 
 impl Exchange {
+    /// Makes the definition of a result column name the client's table, and not the derived table that masks it.
+    fn with_original_table<'p>(&self, payload: Cow<'p, [u8]>) -> Cow<'p, [u8]> {
+        let decided = self.request.as_ref().and_then(|request| request.decided.as_ref());
+        let restored =
+            decided.and_then(|it| restore_original_table(&payload, &it.decision.replaced_tables));
+        restored.map_or(payload, Cow::Owned)
+    }
+
     /// Queues the steps that end whatever the edge started before the client's statement.
     fn plan_cleanup(&mut self) {
         let Some(run) = &self.run else { return };
@@ -473,6 +486,7 @@ fn store_prepared_statement(
         sent,
         server_id,
         scope: (names.database.clone(), names.is_latin1),
+        has_ansi_quotes: names.has_ansi_quotes,
         parser_settings: server.settings.parser_settings(),
         decided: request.decided.clone(),
         parameters: ParameterState::new(parameter_count),

@@ -47,6 +47,8 @@ pub const CACHING_SHA2_PASSWORD: &str = "caching_sha2_password";
 pub const FULL_AUTHENTICATION: [u8; 2] = [1, 4];
 /// The packet with which that method accepts a cached password.
 pub const FAST_AUTHENTICATION: [u8; 2] = [1, 3];
+/// The older method, which is the only one that some drivers have. It cannot carry a token.
+pub const NATIVE_PASSWORD: &str = "mysql_native_password";
 /// The collation `utf8mb4_general_ci`, which every supported server has.
 pub const UTF8MB4_COLLATION: u8 = 45;
 /// The size of a challenge, in bytes.
@@ -69,6 +71,15 @@ const PACKET_BYTES_ANNOUNCED: u32 = 1 << 30;
 pub fn caching_sha2_response(password: &[u8], nonce: &[u8]) -> Vec<u8> {
     let hash = Sha256::digest(password);
     let pad = Sha256::new().chain_update(Sha256::digest(hash)).chain_update(nonce).finalize();
+    hash.iter().zip(pad).map(|(byte, pad)| byte ^ pad).collect()
+}
+
+/// Returns the response of `mysql_native_password`.
+#[must_use]
+pub fn native_password_response(password: &[u8], nonce: &[u8]) -> Vec<u8> {
+    let sha1 = |bytes: &[u8]| sha1_smol::Sha1::from(bytes).digest().bytes();
+    let hash = sha1(password);
+    let pad = sha1(&[nonce, &sha1(&hash)].concat());
     hash.iter().zip(pad).map(|(byte, pad)| byte ^ pad).collect()
 }
 

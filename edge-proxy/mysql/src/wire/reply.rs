@@ -1,8 +1,9 @@
 //! Follows the server's reply to one command, packet by packet.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::packet::FieldReader;
+use super::packet::{FieldReader, put_counted};
 use super::parameters::ValueEncoding;
 
 /// The first byte of an OK packet.
@@ -30,17 +31,22 @@ pub fn document_packets(mut document: &str, status: u16) -> Vec<Vec<u8>> {
     const PART_BYTES: usize = 32 * 1024;
     // The names, and then a MEDIUMTEXT in utf8mb4.
     let column = b"\x03def\0\0\0\x08document\0\x0c\x2d\0\xff\xff\xff\0\xfc\0\0\0\0\0";
-    let end = [&[0xfe, 0, 0][..], &(status & TRANSACTION_FLAGS).to_le_bytes()].concat();
+    let end = eof_packet(status);
     let mut packets = vec![vec![1], column.to_vec(), end.clone()];
     while !document.is_empty() {
         let (part, rest) = document.split_at(document.floor_char_boundary(PART_BYTES));
         document = rest;
         let mut row = Vec::new();
-        super::packet::put_counted(&mut row, part.as_bytes());
+        put_counted(&mut row, part.as_bytes());
         packets.push(row);
     }
     packets.push(end);
     packets
+}
+
+/// Returns an EOF packet without warnings.
+pub(crate) fn eof_packet(status: u16) -> Vec<u8> {
+    [&[EOF_HEADER, 0, 0][..], &(status & TRANSACTION_FLAGS).to_le_bytes()].concat()
 }
 
 /// Returns an OK packet without a count.
@@ -107,6 +113,11 @@ pub(crate) fn set_transaction_flags(payload: &mut [u8], status: u16) {
 /// Clears the flags of an OK or EOF packet that describe the statement's plan.
 pub(crate) fn clear_plan_flags(payload: &mut [u8]) {
     replace_flags(payload, PLAN_FLAGS, 0);
+}
+
+/// Sets the flag of an OK or EOF packet which says that another result follows.
+pub(crate) fn announce_more_results(payload: &mut [u8]) {
+    replace_flags(payload, MORE_RESULTS, MORE_RESULTS);
 }
 
 fn replace_flags(payload: &mut [u8], flags: u16, status: u16) {
@@ -278,4 +289,28 @@ impl<'a> ColumnDefinition<'a> {
         let original_name = fields.counted()?;
         Some(Self { original_table, original_name, name, type_code: *fields.counted()?.get(6)? })
     }
+}
+
+/// Returns a column's definition with the schema and the name of its real table, if the server names a derived table that
+/// stands for that table. `tables` has the real names by alias. Returns `None` for any other packet.
+pub(crate) fn restore_original_table(
+    payload: &[u8],
+    tables: &BTreeMap<String, (String, String)>,
+) -> Option<Vec<u8>> {
+    let mut fields = FieldReader(payload);
+    let catalog = fields.counted()?;
+    let _schema = fields.counted()?;
+    let alias = fields.counted()?;
+    let original_table = fields.counted()?;
+    let (schema, table) = tables.get(std::str::from_utf8(alias).ok()?)?;
+    if catalog != b"def" || original_table != alias {
+        return None;
+    }
+
+    let mut restored = Vec::with_capacity(payload.len());
+    for name in [catalog, schema.as_bytes(), alias, table.as_bytes()] {
+        put_counted(&mut restored, name);
+    }
+    restored.extend_from_slice(fields.0);
+    Some(restored)
 }

@@ -5,6 +5,7 @@
 mod definitions;
 mod queries;
 mod routines;
+mod triggers;
 mod values;
 mod writes;
 
@@ -17,6 +18,7 @@ use writ_decision::flows::{
 use writ_model::{OpaqueReason, StatementKind};
 
 use self::routines::ActiveCall;
+pub use self::triggers::build_catalog;
 use crate::NameScope;
 use crate::catalog::{MysqlCatalog, MysqlRoutine};
 use crate::syntax::lexer::{Tokens, tokenize};
@@ -52,20 +54,7 @@ pub(crate) fn trace_flows(
     }
 
     let tokens = tokenize(sql, catalog.version, names.is_latin1).ok()?;
-    let mut tracer = FlowTracer {
-        trace: FlowTrace::new(context),
-        catalog,
-        names,
-        database: names.database.clone().unwrap_or_default(),
-        scope: Scope::default(),
-        ctes: Vec::new(),
-        inserted: None,
-        calls: Vec::new(),
-        called: Vec::new(),
-        dropped: BTreeSet::new(),
-        depth: 0,
-        queries_left: QUERIES_MAX,
-    };
+    let mut tracer = FlowTracer::new(catalog, names, context);
     tracer.trace_statement(&tokens, 0..tokens.len());
     if has_kind(&[K::Select, K::Insert, K::Update, K::Delete, K::Set]) {
         tracer.trace_remaining_calls(&tokens, 0);
@@ -94,11 +83,31 @@ struct FlowTracer<'a> {
     called: Vec<&'a MysqlRoutine>,
     /// The tables that a routine has dropped. That may depend on a condition, so they can still be read.
     dropped: BTreeSet<TableName>,
+    /// True if stored code may store values that the trace has missed.
+    has_gaps: bool,
     depth: usize,
     queries_left: usize,
 }
 
-impl FlowTracer<'_> {
+impl<'a> FlowTracer<'a> {
+    fn new(catalog: &'a MysqlCatalog, names: &'a NameScope, context: FlowContext<'a>) -> Self {
+        Self {
+            trace: FlowTrace::new(context),
+            catalog,
+            names,
+            database: names.database.clone().unwrap_or_default(),
+            scope: Scope::default(),
+            ctes: Vec::new(),
+            inserted: None,
+            calls: Vec::new(),
+            called: Vec::new(),
+            dropped: BTreeSet::new(),
+            has_gaps: false,
+            depth: 0,
+            queries_left: QUERIES_MAX,
+        }
+    }
+
     fn trace_statement(&mut self, tokens: &Tokens, range: Range<usize>) {
         let start = range.start;
         match tokens.keyword(start) {

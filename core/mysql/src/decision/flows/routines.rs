@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::mem::{replace, take};
 use std::ops::Range;
 
-use writ_decision::flows::{Row, Sources};
+use writ_decision::flows::{Row, Sources, TableName, ValueForm};
 
 use super::{FlowTracer, inside};
-use crate::catalog::{MysqlRoutine, RoutineKind};
+use crate::catalog::{MysqlRoutine, MysqlTable, RoutineKind};
 use crate::syntax::lexer::{TokenKind, Tokens, tokenize};
 use crate::syntax::tokens::before;
 
@@ -29,6 +29,8 @@ const LOOP_WORDS: [&str; 5] = ["cursor", "for", "loop", "repeat", "while"];
 #[derive(Default)]
 pub(super) struct ActiveCall<'a> {
     routine: Option<&'a MysqlRoutine>,
+    /// The table whose row `NEW` is, if the routine is a trigger.
+    trigger_table: Option<TableName>,
     /// The parameters, the local variables and the cursors, by their names in lowercase.
     variables: BTreeMap<String, Row>,
     /// The sources of its arguments, and of the tables that it has read.
@@ -93,6 +95,7 @@ impl<'a> FlowTracer<'a> {
     pub(super) fn trace_procedure_call(&mut self, tokens: &Tokens, name_at: usize) {
         let Some((procedure, open)) = self.find_routine(tokens, name_at, RoutineKind::Procedure)
         else {
+            self.has_gaps = true;
             return;
         };
         let (positions, values): (Vec<_>, Vec<_>) =
@@ -118,6 +121,20 @@ impl<'a> FlowTracer<'a> {
         arguments.into_iter().map(|it| (it.start, self.trace_value(tokens, it))).collect()
     }
 
+    /// Records what a trigger on `table` stores.
+    pub(super) fn trace_trigger(&mut self, trigger: &'a MysqlRoutine, table: &MysqlTable) {
+        let name = TableName::new(&table.schema, &table.name);
+        let row = self.trace.table_row(&name, ValueForm::Real);
+        let call = ActiveCall {
+            routine: Some(trigger),
+            trigger_table: Some(name),
+            reads: row.all_sources(),
+            variables: [("new".to_owned(), row.clone()), ("old".to_owned(), row)].into(),
+            result: Sources::default(),
+        };
+        self.trace_statements(trigger, call);
+    }
+
     /// Records what a routine stores, and returns its final state.
     fn trace_body(&mut self, routine: &'a MysqlRoutine, arguments: &[Sources]) -> ActiveCall<'a> {
         let mut call = ActiveCall { routine: Some(routine), ..ActiveCall::default() };
@@ -131,13 +148,22 @@ impl<'a> FlowTracer<'a> {
         let active = self.calls.iter().filter_map(|it| it.routine);
         let is_repeated = active.filter(|it| std::ptr::eq(*it, routine)).count() > 1;
         if is_repeated || self.called.len() >= CALLS_MAX || self.calls.len() >= CALL_DEPTH_MAX {
+            self.has_gaps = true;
             return call;
         }
-        self.called.push(routine);
+        self.trace_statements(routine, call)
+    }
 
-        let statements = routine.statements();
+    fn trace_statements(
+        &mut self,
+        routine: &'a MysqlRoutine,
+        call: ActiveCall<'a>,
+    ) -> ActiveCall<'a> {
+        self.called.push(routine);
+        let texts = routine.statements();
         let statements: Vec<Tokens> =
-            statements.iter().filter_map(|sql| self.tokenize_stored_sql(sql)).collect();
+            texts.iter().filter_map(|sql| self.tokenize_stored_sql(sql)).collect();
+        self.has_gaps |= routine.is_hidden() || statements.len() < texts.len();
         let has_loop =
             statements.iter().any(|it| it.find_keyword(0..it.len(), &LOOP_WORDS) < it.len());
 
@@ -164,7 +190,7 @@ impl<'a> FlowTracer<'a> {
         self.calls.pop().unwrap_or_default()
     }
 
-    fn tokenize_stored_sql(&self, sql: &str) -> Option<Tokens> {
+    pub(super) fn tokenize_stored_sql(&self, sql: &str) -> Option<Tokens> {
         let is_latin1 = false;
         tokenize(sql.as_bytes(), self.catalog.version, is_latin1).ok()
     }
@@ -260,6 +286,15 @@ impl<'a> FlowTracer<'a> {
         let (Some(call), Some(name)) = (self.calls.last_mut(), tokens.identifier(at)) else {
             return;
         };
+
+        // A trigger's later statements see the assigned value too, but get its tags through that column.
+        if let Some(table) = &call.trigger_table
+            && name == "new"
+            && tokens.is_symbol(at + 1, b'.')
+        {
+            let column = tokens.exact_identifier(at + 2);
+            return self.trace.store(table, column.as_deref(), &row.all_sources());
+        }
 
         let known = call.variables.entry(name.to_lowercase()).or_insert_with(|| row.clone());
         if known.columns.len() != row.columns.len() {

@@ -1,5 +1,6 @@
 //! Records what INSERT, REPLACE, UPDATE and SET store.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use writ_decision::flows::{Row, TableName};
@@ -23,7 +24,7 @@ impl FlowTracer<'_> {
         let mut source = skip_partitions(tokens, name.tokens.end)..upsert_at.unwrap_or(end);
 
         let written = self.read_named_table(&name).1;
-        self.trace.note_written_columns(&table, written);
+        self.note_target(&table, written);
 
         let mut targets = self.table_row(&table, self.value_form());
         if tokens.is_symbol(source.start, b'(') && !starts_query(tokens, source.start) {
@@ -57,6 +58,38 @@ impl FlowTracer<'_> {
             self.trace_assignments(tokens, upsert_at + UPSERT_WORDS.len()..end, &[target]);
         }
         self.scope.leave();
+    }
+
+    /// Notes a table that the statement writes, and its columns.
+    fn note_target(&mut self, table: &TableName, row: Row) {
+        let described = self.catalog.table(&table.schema, &table.name);
+        if let Some(definition) = described.and_then(|it| it.definition.as_deref()) {
+            self.trace.note_written_columns(table, row);
+
+            // The facts have only the tables that the statement itself writes.
+            if !self.calls.is_empty() {
+                let bases = self.tables_behind_view(definition);
+                self.trace.note_tables_behind_view(table, bases);
+            }
+        }
+    }
+
+    /// Returns the tables that a view's definition names, also through other views. The server qualifies each name.
+    fn tables_behind_view(&self, definition: &str) -> Vec<u32> {
+        let mut seen = BTreeSet::new();
+        let mut pending = vec![definition];
+
+        while let Some(sql) = pending.pop() {
+            let Some(tokens) = self.tokenize_stored_sql(sql) else { continue };
+            for name in (0..tokens.len()).filter_map(|at| tokens.object_name(at)) {
+                if let Some(table) = name.schema.and_then(|it| self.catalog.table(&it, &name.name))
+                    && seen.insert(table.oid)
+                {
+                    pending.extend(table.definition.as_deref());
+                }
+            }
+        }
+        seen.into_iter().collect()
     }
 
     /// Stores the values of VALUES, SET or a query, and returns the inserted row.
@@ -135,7 +168,7 @@ impl FlowTracer<'_> {
                     None => row.sources_named(&column).is_some() || row.rest.is_some(),
                 };
                 if is_target && let Some(table) = table {
-                    self.trace.note_written_columns(table, row.clone());
+                    self.note_target(table, row.clone());
                     self.trace.store(table, Some(&column), &sources);
                     self.scope.add_table(alias, self.table_row(table, self.value_form()));
                 }
@@ -146,7 +179,8 @@ impl FlowTracer<'_> {
     /// Records the variables in the list of `SET`.
     pub(super) fn trace_set(&mut self, tokens: &Tokens, list: Range<usize>) {
         for item in tokens.split_at_commas(list) {
-            let sources = self.trace_value(tokens, item.start + 1..item.end);
+            let sources =
+                self.trace_value(tokens, tokens.skip_qualifiers(item.start) + 1..item.end);
             let is_local = self.local_variable(tokens, item.start).is_some();
             if is_local || tokens.kind(item.start) == TokenKind::UserVariable {
                 self.assign_variable(tokens, item.start, &sources);

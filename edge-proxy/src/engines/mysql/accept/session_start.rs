@@ -174,7 +174,7 @@ impl MysqlAcceptor {
 
         // The caller completes the task with the client's stream.
         let status = server.status;
-        let mut session = MysqlSession::new(gate, profile, settings, status);
+        let mut session = MysqlSession::new(gate, profile, settings, status, request.capabilities);
         if let Some(id) = &origin.script {
             session.start_script(id.clone());
         }
@@ -230,9 +230,7 @@ async fn connect_to_server(
     let settings =
         read_settings(&mut server).await.map_err(|error| log_and_refuse(served, &error))?;
 
-    let allows_latin1 = true;
-    let refusal =
-        privileges_refusal.or_else(|| settings.check(allows_latin1).err().map(Into::into));
+    let refusal = privileges_refusal.or_else(|| settings.check().err().map(Into::into));
     if let Some(refusal) = refusal {
         server.close().await;
         return Err(refusal);

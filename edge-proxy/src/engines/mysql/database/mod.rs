@@ -22,6 +22,7 @@ use writ_mysql::ServerVersion;
 use writ_mysql::catalog::{
     CatalogListing, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
 };
+use writ_mysql::decision::build_catalog;
 use writ_node::Clock;
 
 use self::row_peaks::RowPeaks;
@@ -228,7 +229,8 @@ impl MysqlCatalogSource {
         let inputs = Arc::new(inputs);
         let previous_catalog = self.known.as_ref().map(|(server, _)| Arc::clone(&server.catalog));
         let task_inputs = Arc::clone(&inputs);
-        let build = move || task_inputs.listing.to_catalog(&estimates, previous_catalog.as_deref());
+        let build =
+            move || build_catalog(&task_inputs.listing, &estimates, previous_catalog.as_deref());
         let built = tokio::task::spawn_blocking(build).await;
         let catalog = built.ok().flatten().ok_or(MysqlReadError::Shape)?;
 

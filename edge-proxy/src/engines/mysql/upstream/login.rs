@@ -2,11 +2,11 @@
 
 use std::fmt::Display;
 
-use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use writ_edge_mysql::wire::error::ErrorPacket;
 use writ_edge_mysql::wire::handshake::{
     AuthChallenge, CACHING_SHA2_PASSWORD, FAST_AUTHENTICATION, FULL_AUTHENTICATION, Greeting,
-    LoginRequest, TLS_REQUEST_BYTES, caching_sha2_response, capability,
+    LoginRequest, NATIVE_PASSWORD, TLS_REQUEST_BYTES, caching_sha2_response, capability,
+    native_password_response,
 };
 use writ_edge_mysql::wire::reply::{ReplyPart, ReplyReader};
 use writ_model::Secret;
@@ -19,7 +19,6 @@ use crate::upstream::{
     stream, tls,
 };
 
-const NATIVE_PASSWORD: &str = "mysql_native_password";
 /// The method of cloud logins, whose password is a token.
 const CLEAR_PASSWORD: &str = "mysql_clear_password";
 /// The most packets that a server may send after the login request.
@@ -56,13 +55,6 @@ fn unexpected_packet_error(database: &Database, payload: &[u8]) -> ConnectError 
         }),
         None => protocol_error("the server sent an unexpected packet"),
     }
-}
-
-fn native_password_response(password: &[u8], nonce: &[u8]) -> Vec<u8> {
-    let sha1 = |bytes: &[u8]| digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref().to_vec();
-    let hash = sha1(password);
-    let pad = sha1(&[nonce, &sha1(&hash)].concat());
-    hash.iter().zip(pad).map(|(byte, pad)| byte ^ pad).collect()
 }
 
 /// Returns the first response of an authentication method.

@@ -1,0 +1,74 @@
+"""Triggers are trusted, and the columns that they fill inherit the tags of their sources (E9, E12)."""
+
+import pytest
+
+from testkit.dev import until
+
+from .servers import apply_policy, connect, direct, turn_on_accounts
+from .wire import Connection
+
+pytestmark = pytest.mark.timeout(600)
+
+# Every salary, and everything that is computed from one, starts with these digits.
+SECRET = "7000"
+SCHEMA = [
+    "CREATE TABLE staff (id int PRIMARY KEY, floor int, salary int, f1 int, updated_at datetime)",
+    "INSERT INTO staff VALUES " + ", ".join(f"({number}, 1, {700_000 + number}, 0, NULL)" for number in range(1, 21)),
+    *(f"CREATE TABLE {name} (a int, b int)" for name in ("history", "second", "called", "viewed", "keeper")),
+    "CREATE VIEW entries AS SELECT a, b FROM viewed",
+    "CREATE PROCEDURE keep(who int, amount int) INSERT INTO called VALUES (who, amount)",
+    "CREATE TRIGGER touch BEFORE UPDATE ON staff FOR EACH ROW SET NEW.updated_at = now(), NEW.f1 = OLD.salary + 1, NEW.floor = NEW.floor + 0",
+    """CREATE TRIGGER remember AFTER UPDATE ON staff FOR EACH ROW BEGIN
+         IF NEW.salary > 0 THEN INSERT INTO history VALUES (NEW.id, OLD.salary); END IF;
+       END""",
+    "CREATE TRIGGER pass_on AFTER INSERT ON history FOR EACH ROW INSERT INTO second SET a = NEW.a, b = NEW.b",
+    "CREATE TRIGGER calls AFTER DELETE ON staff FOR EACH ROW BEGIN CALL keep(OLD.id, OLD.salary); INSERT INTO entries VALUES (OLD.id, OLD.salary); END",
+    "CREATE TRIGGER keeps AFTER INSERT ON keeper FOR EACH ROW SET @kept = (SELECT max(salary) FROM staff)",
+]
+
+
+@pytest.fixture(scope="module")
+def dev(server):
+    with Connection(server.url) as session:
+        for statement in SCHEMA:
+            session.query(statement).ok()
+    dev = server.dev.start("--database-url", server.url)
+    server.create_operator()
+    turn_on_accounts(dev)
+    return dev
+
+
+def test_a_trigger_needs_no_rule_and_its_copies_are_masked(dev):
+    with connect(dev) as dana:
+        assert dana.query("UPDATE staff SET floor = 2 WHERE id = 1").ok().changed_rows == 1
+        direct(dev, "DELETE FROM staff WHERE id = 2")
+
+        for table in "history", "second", "called", "viewed":
+            [(key, value)] = dana.rows(f"SELECT * FROM {table}")
+            assert key in "12" and SECRET not in str(value), table
+            assert SECRET in direct(dev, f"SELECT b FROM {table}")[0][0], "control"
+
+        [(floor, copy, updated_at)] = dana.rows("SELECT floor, f1, updated_at FROM staff WHERE id = 1")
+        assert floor == "2" and SECRET not in copy
+        assert [(updated_at,)] == direct(dev, "SELECT updated_at FROM staff WHERE id = 1")
+
+
+def test_a_copy_keeps_its_tag_after_the_trigger_is_dropped(dev):
+    direct(dev, "DROP TRIGGER pass_on", "CREATE TABLE later (id int)")
+    with connect(dev) as dana:
+        until("the new catalog", lambda: not dana.query("SELECT * FROM later").error)
+        assert SECRET not in str(dana.rows("SELECT * FROM second"))
+
+
+def test_a_trigger_that_leaves_a_masked_value_in_the_session_needs_a_rule(dev):
+    insert = "INSERT INTO keeper VALUES (1, 1)"
+    with connect(dev, "ADMIN") as admin:
+        admin.rows(insert)
+        assert SECRET in admin.value("SELECT @kept"), "control"
+
+    with connect(dev) as dana:
+        assert "app.keeps" in str(dana.query(insert).error) and dana.value("SELECT @kept") is None
+
+    apply_policy(dev, '@id("keeps") permit (principal, action == Action::"Call", resource == Function::"app/app/keeps");')
+    with connect(dev) as dana:
+        dana.rows(insert)
