@@ -88,7 +88,10 @@ impl OpenBlocks {
             let innermost = self.0.last().copied();
             let previous = tokens.keyword(before(at));
             let follows_statement = tokens.is_symbol(before(at), b';') || previous == "begin";
-            let precedes_symbol = matches!(tokens.kind(at + 1), TokenKind::Symbol(_));
+            let is_operand = matches!(tokens.kind(at + 1), TokenKind::Symbol(_))
+                || tokens.keyword(at + 1) == "from"
+                || tokens.is_symbol(before(at), b',')
+                || previous == "declare";
 
             // BEGIN and END can also be names, and IF and REPEAT can be functions.
             match tokens.keyword(at) {
@@ -99,9 +102,7 @@ impl OpenBlocks {
 
                 // Any other THEN belongs to an IF statement.
                 "then" | "loop" | "while" => self.0.push(Block::Statements),
-                "begin" | "repeat" if !precedes_symbol && tokens.keyword(at + 1) != "from" => {
-                    self.0.push(Block::Statements);
-                }
+                "begin" | "repeat" if !is_operand => self.0.push(Block::Statements),
                 "for" if tokens.keyword(at + 2) == "in" => self.0.push(Block::Statements),
 
                 "end" if follows_statement || innermost == Some(Block::Case) => _ = self.0.pop(),

@@ -95,7 +95,6 @@ fn statements_that_are_not_listed_are_opaque() {
         "SELECT load_file('/etc/passwd')",
         "SELECT 1 INTO OUTFILE '/tmp/x'",
         "WITH people AS (SELECT 1) SELECT * FROM people",
-        "INSERT INTO log VALUES (1)",
         "CALL anything()",
         "EXECUTE IMMEDIATE 'SELECT 1'",
         "HANDLER people OPEN",
@@ -112,6 +111,11 @@ fn statements_that_are_not_listed_are_opaque() {
     ] {
         assert!(!facts(sql).opaque.is_empty(), "{sql}");
     }
+}
+
+#[test]
+fn a_trigger_is_trusted_in_a_session_without_masks() {
+    assert!(facts("INSERT INTO log VALUES (1)").opaque.is_empty());
 }
 
 #[test]
