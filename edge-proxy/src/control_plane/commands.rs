@@ -66,11 +66,7 @@ pub(crate) async fn run_command_loop(
         tokio::select! {
             // Budget usage is reported at intervals, or at once if it is urgent.
             () = usage.urgent_signal.notified() => usage_timer.reset_immediately(),
-            _ = usage_timer.tick() => {
-                if let Some(report) = usage.save_and_build_report() {
-                    follower.replies.send_usage(report);
-                }
-            }
+            _ = usage_timer.tick() => usage.report_and_save(|it| follower.replies.send_usage(it)),
             // When a temporary group membership expires, sessions must check their access again.
             _ = expiry_timer.tick() => {
                 memberships_checked_at =
@@ -138,7 +134,11 @@ fn execute_command(
                 replies.send_sessions(list);
             });
         }
-        NodeCommand::Drain(order) => drain.apply_drain_or_resume(order),
+        // Every connection starts with this command.
+        NodeCommand::Drain(order) => {
+            drain.apply_drain_or_resume(order);
+            usage.request_full_report();
+        }
         NodeCommand::Usage(report) => usage.merge_report(&report),
         NodeCommand::RunUsage(request) => {
             follower.replies.send_run_usage(usage.exchange_run_usage(request));

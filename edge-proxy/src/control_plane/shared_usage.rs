@@ -114,13 +114,17 @@ impl SharedUsage {
         }
     }
 
-    /// Saves this edge's budget usage to disk, and builds a report of it for the control plane,
-    /// which shares it with the other edges. Returns `None` if there is nothing to report.
-    pub(crate) fn save_and_build_report(&self) -> Option<v1::UsageReport> {
+    /// Makes the next report have all counts, and sends it at once. A new connection may be to a control plane that has none.
+    pub(crate) fn request_full_report(&self) {
+        self.sync_state.lock().report_count = 0;
+        self.urgent_signal.notify_one();
+    }
+
+    /// Passes a report of this edge's budget usage to `send`, unless there is nothing to report, and then saves the usage to
+    /// disk. The control plane shares the report with the other edges.
+    pub(crate) fn report_and_save(&self, send: impl FnOnce(v1::UsageReport)) {
         let mut state = self.sync_state.lock();
-        if self.merge_local_usage(&mut state) {
-            self.save(&mut state);
-        }
+        let has_new_counts = self.merge_local_usage(&mut state);
 
         // A report normally has only the changes since the previous one. Some have all counts, in
         // case the control plane has restarted.
@@ -128,10 +132,14 @@ impl SharedUsage {
         let reported_up_to = if is_full_report { 0 } else { state.last_reported };
         state.report_count = state.report_count.wrapping_add(1);
 
-        let (changes, last_change) =
-            state.table.changes_since(reported_up_to, Some(&self.process))?;
-        state.last_reported = last_change;
-        Some(changes)
+        let unreported = state.table.changes_since(reported_up_to, Some(&self.process));
+        if let Some((changes, last_change)) = unreported {
+            state.last_reported = last_change;
+            send(changes);
+        }
+        if has_new_counts {
+            self.save(&mut state);
+        }
     }
 }
 
@@ -154,6 +162,14 @@ mod tests {
         let ledger = Arc::new(UsageLedger::default());
         let shared = SharedUsage::open(dir, process.into(), Arc::clone(&ledger), Arc::new(|| NOW));
         (shared, ledger)
+    }
+
+    impl SharedUsage {
+        fn save_and_build_report(&self) -> Option<v1::UsageReport> {
+            let mut sent = None;
+            self.report_and_save(|report| sent = Some(report));
+            sent
+        }
     }
 
     #[test]

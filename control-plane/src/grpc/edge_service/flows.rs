@@ -103,6 +103,13 @@ impl FlowPublisher<'_> {
             let exchanges = edges.iter().map(|edge| self.exchange_usage(edge, &request, deadline));
             try_join_all(exchanges).await?;
         }
+
+        let counts = self.fleet.usage_of_run(environment, run.as_str()).counts;
+        if !counts.iter().any(|count| DelegationId::is_tag_read_counter(&count.rule)) {
+            return Err(Status::failed_precondition(
+                "the edge has too many budget counters to share another; use fewer budget rules",
+            ));
+        }
         Ok(())
     }
 

@@ -19,9 +19,14 @@ pub struct UsageAccounts {
     ledger: Arc<UsageLedger>,
     /// The accounts of the principal and of everyone it acts for.
     accounts: Box<[(PrincipalId, Arc<UsageAccount>)]>,
-    /// The session's delegation, deployment or run.
-    delegation: Option<Arc<Delegation>>,
-    /// The columns that the session's run has created, if it has one.
+    /// It is boxed because most sessions have none.
+    delegated: Option<Box<DelegatedUsage>>,
+}
+
+/// A session's delegation, deployment or run.
+struct DelegatedUsage {
+    delegation: Arc<Delegation>,
+    /// The columns that it has created, if it is a run.
     run_columns: Option<Arc<CountedRunColumns>>,
 }
 
@@ -55,7 +60,10 @@ impl UsageAccounts {
             let account = ledger.account(&run.person, now);
             Arc::new(CountedRunColumns { account, run: run.id.clone(), database: database.clone() })
         });
-        Self { ledger, accounts: Box::default(), delegation, run_columns }
+
+        let delegated =
+            delegation.map(|delegation| Box::new(DelegatedUsage { delegation, run_columns }));
+        Self { ledger, accounts: Box::default(), delegated }
     }
 
     pub(crate) fn open_accounts_for_chain(&mut self, actor: &Actor, now: Timestamp) {
@@ -78,7 +86,7 @@ impl UsageAccounts {
     /// Returns the delegation and the agent's account, which holds its counters.
     #[inline]
     fn delegation(&self) -> Option<(&Delegation, &UsageAccount)> {
-        Some((self.delegation.as_ref()?, &self.accounts.first()?.1))
+        Some((&self.delegated.as_ref()?.delegation, &self.accounts.first()?.1))
     }
 
     /// Like [`Self::delegation`], but only an agent has a budget.
@@ -90,7 +98,7 @@ impl UsageAccounts {
     /// Returns the columns that the session's run has created, if it belongs to a run.
     #[must_use]
     pub fn run_columns(&self) -> Option<Arc<dyn RunColumns>> {
-        let columns: Arc<CountedRunColumns> = self.run_columns.clone()?;
+        let columns: Arc<CountedRunColumns> = self.delegated.as_ref()?.run_columns.clone()?;
         Some(columns)
     }
 
@@ -129,7 +137,8 @@ impl Budgets for UsageAccounts {
     }
 
     fn note_created_columns(&self, columns: &BTreeSet<ColumnRef>, now: Timestamp) {
-        let Some(known) = &self.run_columns else { return };
+        let known = self.delegated.as_ref().and_then(|it| it.run_columns.as_ref());
+        let Some(known) = known else { return };
         let CountedRunColumns { account, run, database } = &**known;
 
         for column in columns {
