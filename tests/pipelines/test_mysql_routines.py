@@ -34,6 +34,13 @@ BODIES = [
     ([0], NEW_TABLE + "; FOR r IN (SELECT id, salary FROM staff) DO INSERT INTO {t} VALUES (r.salary, r.id); END FOR"),
     # The server lists these literals without their escapes.
     ([1], "SET @note = 'can''t; \\\\'; -- it's a comment\n CREATE TABLE {t} AS SELECT id, salary AS 'b' FROM staff; SET @note = 'won''t'"),
+    ([2], "CREATE TABLE {t} AS SELECT id, 'the ''net'' employees'' pay' AS a, concat('=''', salary, ''' ok') AS b FROM staff"),
+    ([1], "CREATE OR REPLACE VIEW {t}_view AS SELECT id, salary AS b FROM staff; CREATE TABLE {t} AS SELECT * FROM {t}_view"),
+    ([1], "CREATE TABLE {t} AS SELECT id AS a FROM staff; ALTER TABLE {t} ADD b int; UPDATE {t} SET b = (SELECT max(salary) FROM staff)"),
+    ([1], "SET STATEMENT max_statement_time = 60 FOR CREATE TABLE {t} AS SELECT id, salary AS b FROM staff"),
+    ([1], "EXECUTE IMMEDIATE 'CREATE TABLE {t} AS SELECT id, concat(salary, '''') AS b FROM staff'"),
+    ([1], "DECLARE v, band, n int; (SELECT salary FROM staff LIMIT 1) INTO v; IF v > 5 THEN SET band = 2; END IF; SET n = 1; "
+          + NEW_TABLE + "; INSERT INTO {t} VALUES (n, band)"),
 ]
 
 
@@ -55,7 +62,8 @@ def define(shop, *statements):
 
 
 def test_a_table_that_a_procedure_builds_is_masked(shop):
-    cases = [(next(NAMES), expected, body) for expected, body in BODIES]
+    # With the name or the columns of another, a table would count as its copy, and be masked even without the trace.
+    cases = [(f"{next(NAMES)}_made", expected, re.sub(r"\b[ab]\b", r"{t}_\g<0>", body)) for expected, body in BODIES]
     define(shop, *(f"CREATE PROCEDURE fill_{table}() BEGIN {body.format(t=table)}; END" for table, _, body in cases))
 
     wrong = []
@@ -73,6 +81,14 @@ def test_results_and_output_arguments_keep_their_tags(shop):
 
     shop.direct("CREATE TABLE unseen AS SELECT 1 AS a, pay_of(2) AS c")
     assert has_secret(shop.analyst_reads("SELECT * FROM unseen")), "control"
+
+
+def test_a_compound_statement_and_deep_nesting_are_refused(shop):
+    block = "BEGIN NOT ATOMIC DECLARE v int DEFAULT pay_of(1); CREATE TABLE blocked AS SELECT 1 AS one, v AS two; END"
+    assert shop.pipeline().run(block).error.startswith("1235")
+
+    assert shop.pipeline().run("WITH a AS (SELECT 1) " * 190_000 + "SELECT @v := salary FROM staff").error
+    shop.run_pipeline("SELECT 1")
 
 
 def test_a_routine_that_fills_an_existing_column_is_held(shop):

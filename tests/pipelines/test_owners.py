@@ -186,3 +186,23 @@ def test_suggest_proposes_ownership_and_the_evidence_pack_accepts_it(dev):
     _, results = export(dev, "pack", begin, now())
     exceptions = json.dumps(results["destruction-approved"]["items"])
     assert ids["DROP TABLE raw.t"] in exceptions and ids["DROP TABLE ml.gone"] not in exceptions
+
+
+def test_a_masked_owner_swaps_and_alters_tables_with_masked_columns_on_mysql(dev):
+    shop = PipelineShop(dev, "mysql")
+    owner = service_session(shop, "marts")
+    owner.run("CREATE SCHEMA IF NOT EXISTS marts").ok()
+    shop.direct("CREATE TABLE marts.live AS SELECT id, floor, 0 AS f1 FROM staff", "CREATE TABLE marts.next AS SELECT id, floor, salary AS f1 FROM staff")
+    dev.writ("databases", "classify", "shop-mysql", "marts.next.f1", "--set", "pii.salary", "--ahead", token="ADMIN")
+    until("the tag", lambda: shop.masked_columns("marts.next") == [2])
+
+    assert owner.run("DESCRIBE marts.missing").error.startswith("1146")
+    for statement in ("RENAME TABLE marts.live TO marts.old, marts.next TO marts.live", "ALTER TABLE marts.live ADD PRIMARY KEY (id), DROP COLUMN floor",
+                      "CREATE TABLE marts.child (parent int, FOREIGN KEY (parent) REFERENCES marts.live (id))",
+                      "CREATE VIEW marts.floors AS SELECT id, floor FROM shop.staff", "ALTER TABLE marts.live RENAME TO marts.final"):
+        owner.run(statement).ok()
+    assert not has_secret(owner.run("SELECT * FROM marts.final").ok()) and shop.masked_columns("marts.final") == [1]
+
+    for statement in ("ALTER TABLE marts.final MODIFY f1 tinyint", "ALTER TABLE marts.final ORDER BY f1", "CREATE VIEW marts.pay AS SELECT * FROM shop.staff",
+                      "CREATE VIEW marts.rich AS SELECT id FROM shop.staff WHERE salary > 700020", "RENAME TABLE shop.staff TO marts.taken"):
+        assert owner.run(statement).error.startswith("1227"), statement

@@ -56,6 +56,8 @@ pub struct NameScope {
     pub skips_foreign_keys: bool,
     /// True while `unique_checks` is off.
     pub skips_unique_keys: bool,
+    /// True if the statement changes only schemas that its principal owns. More DDL on masked tables is then possible.
+    pub is_owners_change: bool,
     /// The longest wait for a lock that a statement may ask for, in seconds.
     pub lock_wait_max: Option<u64>,
 }

@@ -364,16 +364,21 @@ LIMIT {limit}",
         title: "Which runs of a job read sensitive data unmasked?",
         parameters: &[QuestionParameter::optional_text("job"), DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
-SELECT purpose AS job, delegation_id AS run, access.actor_user, min(access.time) AS first,
-  string_agg(DISTINCT schema_name || '.' || relation_name || '.' || column_name, ', '
-    ORDER BY schema_name || '.' || relation_name || '.' || column_name) AS columns
-FROM access JOIN sessions ON sessions.session_id = access.session_id
-WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND NOT masked AND delegation_id LIKE 'run-%'
-  AND purpose = {job}
-  AND access.database = {database}
-  AND access.time >= {since}
-  AND access.time < {until}
-GROUP BY purpose, delegation_id, access.actor_user
+SELECT job, run, actor_user, min(time) AS first, string_agg(DISTINCT name, ', ' ORDER BY name) AS columns
+FROM (
+  SELECT purpose AS job, delegation_id AS run, access.actor_user, access.time, access.database,
+    schema_name || '.' || relation_name || '.' || column_name AS name
+  FROM access JOIN sessions ON sessions.session_id = access.session_id
+  WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND NOT masked AND delegation_id LIKE 'run-%'
+  UNION ALL
+  SELECT job, run_id, actor_user, time, database, flow_source FROM flows WHERE kind = 'read'
+) AS reads
+WHERE true
+  AND job = {job}
+  AND database = {database}
+  AND time >= {since}
+  AND time < {until}
+GROUP BY job, run, actor_user
 ORDER BY first DESC, run
 LIMIT {limit}",
     },

@@ -5,6 +5,7 @@
 //! existing column that lacks the tag is an *exposure*, and waits for a person's decision.
 
 mod cascades;
+mod context;
 mod known;
 mod programs;
 mod rows;
@@ -13,9 +14,10 @@ mod session;
 mod settle;
 mod trace;
 
+pub use context::{FlowContext, ValueForm};
 pub(crate) use known::KnownFlows;
 pub use rows::{Row, RowColumn, Sources};
 pub use scope::Scope;
 pub use session::{ColumnBaseline, RunColumns, SessionFlowState};
 pub use settle::{StatementFlows, hold_exposures};
-pub use trace::{FlowContext, FlowTrace, TableName, ValueForm};
+pub use trace::{FlowTrace, TableName};

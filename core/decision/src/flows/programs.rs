@@ -4,13 +4,15 @@
 //! sensitive values, each new column that it can fill therefore *may derive* from them, and gets their tags.
 
 use writ_model::flow::{
-    ALL_COLUMNS, ColumnFlow, FlowKind, FlowStatus, deployment_source, is_program_source, job_source,
+    ALL_COLUMNS, ColumnFlow, FlowKind, FlowStatus, deployment_source, is_program_source,
+    is_same_column_name, job_source,
 };
-use writ_model::{ColumnRef, Relation, StatementKind};
+use writ_model::{Column, ColumnRef, Relation, StatementKind};
 
+use super::context::FlowContext;
 use super::rows::{Row, Sources};
 use super::settle::StatementFlows;
-use super::trace::{FlowContext, FlowTrace};
+use super::trace::{FlowTrace, TableName};
 use crate::sensitivity::{column_ref, has_own_rows};
 
 impl FlowContext<'_> {
@@ -48,7 +50,7 @@ impl FlowContext<'_> {
     }
 }
 
-impl FlowTrace<'_> {
+impl<'a> FlowTrace<'a> {
     /// Records that the client receives rows with these columns.
     pub fn return_rows(&mut self, row: &Row) {
         self.returned.add(&row.all_sources());
@@ -77,6 +79,32 @@ impl FlowTrace<'_> {
         }
     }
 
+    /// Returns the columns of the catalog that the statement writes. Only the trace has those that stored code writes.
+    fn written_columns(&self) -> Vec<(&'a Relation, &'a Column)> {
+        let FlowContext { catalog, facts, .. } = self.context;
+        let mut names: Vec<(Option<&Relation>, &String)> = Vec::new();
+        let own_writes = self.context.stores_rows().then_some(&facts.writes);
+        for write in own_writes.into_iter().flatten() {
+            let table = catalog.relation_by_oid(write.oid);
+            names.extend(write.columns.iter().map(|name| (table, name)));
+        }
+
+        // DDL that creates or renames a table stores its columns too.
+        for ColumnRef { schema, relation, column } in &self.written {
+            if self.exists_after_changes(&TableName::new(schema, relation)).is_none() {
+                names.push((catalog.relation(schema, relation), column));
+            }
+        }
+
+        let mut columns = Vec::new();
+        for (table, name) in names {
+            let Some(table) = table.filter(|it| has_own_rows(it.kind)) else { continue };
+            let column = table.columns.iter().find(|it| is_same_column_name(&it.name, name));
+            columns.extend(table.column(name).or(column).map(|column| (table, column)));
+        }
+        columns
+    }
+
     /// Stores what the session's program has received in each new column that the statement can fill with it.
     pub(super) fn store_program_values(&mut self, flows: &mut StatementFlows) {
         let context = self.context;
@@ -91,28 +119,21 @@ impl FlowTrace<'_> {
 
         // A deployment creates many columns that stay empty, so only its writes count.
         let is_run = delegated.delegation.job.is_some();
+        let written = self.written_columns();
         let mut new_columns = Vec::new();
         if is_run || context.stores_rows() {
             new_columns.extend(self.created.iter().cloned());
         }
 
-        let writes = context.stores_rows().then_some(&context.facts.writes);
-        for write in writes.into_iter().flatten() {
-            let Some(table) =
-                context.catalog.relation_by_oid(write.oid).filter(|it| has_own_rows(it.kind))
-            else {
-                continue;
-            };
-            for column in write.columns.iter().filter_map(|name| table.column(name)) {
-                let target = column_ref(table, &column.name);
-                if context.is_created_column(table, column)
-                    || is_derived_already(&context, &target, &program)
-                {
-                    new_columns.push(target);
-                } else {
-                    let flow = ColumnFlow { target, source: program.clone(), tags: tags.clone() };
-                    flows.add_to_lineage(FlowKind::Possible, flow);
-                }
+        for (table, column) in written {
+            let target = column_ref(table, &column.name);
+            if context.is_created_column(table, column)
+                || is_derived_already(&context, &target, &program)
+            {
+                new_columns.push(target);
+            } else {
+                let flow = ColumnFlow { target, source: program.clone(), tags: tags.clone() };
+                flows.add_to_lineage(FlowKind::Possible, flow);
             }
         }
 

@@ -10,10 +10,11 @@ use writ_model::flow::{
 use writ_model::{ColumnRef, Decision, Denial, DurationMs, HoldTerms, Tag, Verdict};
 use writ_policy::session::PolicyContext;
 
+use super::context::FlowContext;
 use super::programs::kind_of_stored_flow;
 use super::rows::Sources;
 use super::session::RetainedValues;
-use super::trace::{FlowContext, FlowTrace, StoredValues};
+use super::trace::{FlowTrace, StoredValues};
 use crate::sensitivity::column_ref;
 
 /// The groups that may classify columns, and so decide an exposure.

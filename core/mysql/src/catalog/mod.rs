@@ -1,5 +1,6 @@
 //! The tables, views and routines of a server. A schema here is what MySQL calls a database.
 
+mod exact_bodies;
 mod listing;
 mod load;
 mod routines;
@@ -8,6 +9,7 @@ mod trigger_copies;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+pub use exact_bodies::ExactBodies;
 pub use listing::CatalogListing;
 pub use load::{
     CATALOG_QUERY_COUNT, CatalogRows, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,

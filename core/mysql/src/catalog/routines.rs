@@ -22,7 +22,7 @@ pub(crate) struct RoutineParameter {
 pub(crate) struct MysqlRoutine {
     pub(crate) schema: String,
     pub(crate) parameters: Vec<RoutineParameter>,
-    /// The body as the server lists it. It is empty if the edge's account may not see it.
+    /// The body. It is empty if the edge's account may not see it.
     body: String,
 }
 
@@ -37,9 +37,7 @@ impl MysqlRoutine {
         self.body.is_empty()
     }
 
-    /// Returns the parts of the body between its semicolons.
-    ///
-    /// The server lists a body without the escapes of its literals, so that `'can''t'` becomes `'can't'`. They are added again.
+    /// Returns the parts of the body between its semicolons. A part that cannot be read then hides no other.
     pub(crate) fn statements(&self) -> Vec<String> {
         let mut statements = Vec::new();
         let mut statement = String::new();
@@ -47,10 +45,7 @@ impl MysqlRoutine {
 
         while let Some(first) = rest.chars().next() {
             let length = match first {
-                '\'' | '"' => {
-                    rest = copy_literal(rest, first, &mut statement);
-                    continue;
-                }
+                '\'' | '"' => literal_length(rest, first),
                 '`' => length_through(rest, "`"),
                 '#' => length_through(rest, "\n"),
                 '-' if starts_line_comment(rest) => length_through(rest, "\n"),
@@ -81,31 +76,18 @@ fn length_through(text: &str, end: &str) -> usize {
     found.map_or(text.len(), |at| 1 + at + end.len())
 }
 
-/// Appends the literal at the start of `text` to `output`, with escapes. Returns the text after it.
-///
-/// A quote that a letter, a digit or another quote follows is part of the literal. That guess can be wrong, so a semicolon at the
-/// end of a line also ends a literal.
-fn copy_literal<'t>(text: &'t str, quote: char, output: &mut String) -> &'t str {
-    output.push(quote);
-    let mut rest = text.get(1..).unwrap_or_default();
-
-    while !rest.starts_with(";\n") && !rest.starts_with(";\r") {
-        let mut characters = rest.chars();
-        let Some(character) = characters.next() else { break };
-        rest = characters.as_str();
-
-        let goes_on = rest.starts_with(|next: char| next.is_alphanumeric() || next == quote);
-        if character == quote && !goes_on {
-            break;
+/// Returns the length of the literal at the start of `text`. A doubled quote counts as the start of another literal.
+fn literal_length(text: &str, quote: char) -> usize {
+    let mut characters = text.char_indices().skip(1);
+    while let Some((at, character)) = characters.next() {
+        if character == quote {
+            return at + 1;
         }
-        if character == quote || character == '\\' {
-            output.push('\\');
+        if character == '\\' {
+            characters.next();
         }
-        output.push(character);
     }
-
-    output.push(quote);
-    rest
+    text.len()
 }
 
 impl MysqlCatalog {

@@ -224,6 +224,17 @@ impl MysqlRequest<'_> {
     fn analyze_for_policy(&self, text: &[u8]) -> StatementAnalysis {
         let mut analysis = crate::analyze(text, &self.database.catalog, self.names, self.masks);
 
+        // Masks make an unmaskable statement opaque, so its effects are those of an analysis without masks.
+        let is_owners_change = || {
+            let unmasked = ColumnMasks::default();
+            let plain = crate::analyze(text, &self.database.catalog, self.names, &unmasked);
+            self.policy.is_owners_change(&plain.facts)
+        };
+        if analysis.is_unmaskable && is_owners_change() {
+            let names = NameScope { is_owners_change: true, ..self.names.clone() };
+            analysis = crate::analyze(text, &self.database.catalog, &names, self.masks);
+        }
+
         writ_decision::wrong_analysis::falsify_in_test_build(&mut analysis.facts);
         if writ_decision::wrong_analysis::forwards_unchanged_in_test_build(text) {
             analysis.masked_sql = None;

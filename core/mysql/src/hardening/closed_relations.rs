@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use writ_model::{ColumnMasks, StatementKind};
 
+use crate::analyzer::system_schema;
 use crate::catalog::{MysqlCatalog, MysqlTable};
 use crate::masking::is_constant_mask;
 use crate::syntax::lexer::{Tokens, tokenize};
@@ -97,9 +98,18 @@ pub fn adapt_to_column_grants(
         let table = schema.and_then(|schema| catalog.table(schema, &name.name));
         table.is_some_and(|table| readable_columns(table, catalog, masks).is_empty())
     };
+    // A limited account is denied a table that does not exist, and clients would not recognize that error.
+    let is_missing = |name: &ObjectName| {
+        let Some(schema) = name.schema.as_ref().or(names.database.as_ref()) else { return false };
+        let full_name = (catalog.normalize_name(schema), catalog.normalize_name(&name.name));
+        system_schema(schema).is_none()
+            && catalog.table(schema, &name.name).is_none()
+            && !names.temporary_tables.contains(&full_name)
+    };
+
     if !is_lock {
         analysis.session.describes_on_main_login |=
-            described_relation(&tokens).is_some_and(|name| is_closed(&name));
+            described_relation(&tokens).is_some_and(|name| is_closed(&name) || is_missing(&name));
     } else if let Some(sql) = omit_read_locks(&tokens, is_closed) {
         analysis.masked_sql = Some(sql);
     }

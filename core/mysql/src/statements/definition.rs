@@ -301,7 +301,11 @@ impl<'a> StatementAnalyzer<'a> {
         // Masking must know which real values the statement can reveal. An action that only adds
         // something uses the columns that it names. Any other action counts as using all of them.
         let actions = tokens.split_at_commas(body.clone());
-        if actions.iter().all(|action| is_additive_action(tokens, action)) {
+        let uses_only_named_columns = |action: &Range<usize>| {
+            is_additive_action(tokens, action)
+                || (self.names.is_owners_change && is_action_on_named_objects(action, tokens))
+        };
+        if actions.iter().all(uses_only_named_columns) {
             self.use_named_columns(table, body.clone());
         } else {
             self.indirect.push(IndirectUse::Whole(REDEFINED, table));
@@ -346,7 +350,10 @@ impl<'a> StatementAnalyzer<'a> {
         columns: BTreeMap<String, String>,
     ) {
         merge_use(&mut self.facts.reads, relation_use(table, table.column_names()));
-        self.indirect.push(IndirectUse::Whole(REDEFINED, table));
+        // The tags follow the rename (E12).
+        if !self.names.is_owners_change {
+            self.indirect.push(IndirectUse::Whole(REDEFINED, table));
+        }
         self.facts.ddl.moves.insert(RenamedRelation { oid: table.oid, schema, name, columns });
     }
 
@@ -469,10 +476,18 @@ impl<'a> StatementAnalyzer<'a> {
 
         // Stored code runs inside the server, where no masks apply. Each table that it names is
         // recorded as wholly used, so that masking refuses the statement if the table has masks.
-        let named_tables = self.tables_named_in(body, &schema);
+        // An owner's view only needs to leave the masked columns out.
+        let names_its_columns = !body
+            .clone()
+            .any(|at| is_wildcard(tokens, at) || matches!(tokens.keyword(at), "table" | "natural"));
+        let named_tables = self.tables_named_in(body.clone(), &schema);
         for &table in &named_tables {
-            let reason = "stored code that names it would see its real values";
-            self.indirect.push(IndirectUse::Whole(reason, table));
+            if is_view && self.names.is_owners_change && names_its_columns {
+                self.use_named_columns(table, body.clone());
+            } else {
+                let reason = "stored code that names it would see its real values";
+                self.indirect.push(IndirectUse::Whole(reason, table));
+            }
         }
 
         // A view could expose data that its author may not read, so creating it counts as a read.
@@ -657,4 +672,12 @@ fn is_additive_action(tokens: &Tokens, action: &Range<usize>) -> bool {
         "algorithm" | "lock" => action.len() <= 3,
         _ => false,
     }
+}
+
+/// Returns true if an action of `ALTER TABLE` renames the table, or changes only the columns and the keys that it names.
+fn is_action_on_named_objects(action: &Range<usize>, tokens: &Tokens) -> bool {
+    let changes_all_rows = |at: usize| matches!(tokens.keyword(at), "partition" | "versioning");
+    let verb = tokens.keyword(action.start);
+    matches!(verb, "add" | "alter" | "change" | "drop" | "modify" | "rename")
+        && !action.clone().any(changes_all_rows)
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use writ_decision::flows::{Row, Sources, TableName, ValueForm};
 
-use super::{FlowTracer, inside, starts_query};
+use super::{FlowTracer, inside, name_list, starts_query};
 use crate::statements::definition::{
     column_after, find_new_table_name, read_column_rename, skip_definition_options,
     skip_existence_test, starts_source_query,
@@ -41,23 +41,33 @@ impl FlowTracer<'_> {
                 "temporary" => self.temporary_table(&name),
                 _ => self.resolve_table(&name),
             };
-            self.dropped.insert(table);
+            if self.trace.is_conditional {
+                self.trace.drop_table(&table);
+            } else {
+                self.dropped.insert(table);
+            }
         }
     }
 
     /// Records CREATE TABLE or ALTER TABLE.
     pub(super) fn trace_definition(&mut self, tokens: &Tokens) {
         let kind_at = skip_definition_options(tokens);
-        if tokens.keyword(kind_at) != "table" {
-            return;
-        }
         let name_at = skip_existence_test(tokens, kind_at + 1);
         let Some(name) = tokens.object_name(name_at) else { return };
 
-        if tokens.keyword(0) == "create" {
-            self.trace_create_table(tokens, &name);
-        } else {
-            self.trace_alter_table(tokens, &name);
+        match (tokens.keyword(0), tokens.keyword(kind_at)) {
+            ("create", "table") => self.trace_create_table(tokens, &name),
+            (_, "table") => self.trace_alter_table(tokens, &name),
+            // A routine can read its new view before the catalog has it.
+            (_, "view") if !self.calls.is_empty() => {
+                let has_columns = tokens.is_symbol(name.tokens.end, b'(');
+                let columns =
+                    if has_columns { name_list(tokens, name.tokens.end) } else { Vec::new() };
+                let query_at = tokens.find_keyword(name.tokens.end..tokens.len(), &["as"]) + 1;
+                let row = self.trace_query(tokens, query_at.min(tokens.len())..tokens.len());
+                self.views.insert(self.permanent_table(&name), row.renamed(&columns));
+            }
+            _ => {}
         }
     }
 
@@ -65,18 +75,22 @@ impl FlowTracer<'_> {
         let has_option = |word| (1..name.tokens.start).any(|at| tokens.keyword(at) == word);
         let row = self.trace_table_body(tokens, name.tokens.end..tokens.len());
 
-        let (table, exists) = if has_option("temporary") {
-            (
-                self.temporary_table(name),
-                self.names.temporary_tables.contains(&self.full_name(name)),
-            )
+        // A temporary table that may not be created must not hide the table that later statements would then write.
+        let permanent = self.permanent_table(name);
+        let may_stay_visible = self.trace.is_conditional && self.exists(&permanent);
+        let (table, exists) = if has_option("temporary") && !may_stay_visible {
+            let exists = self.names.temporary_tables.contains(&self.full_name(name));
+            (self.temporary_table(name), exists)
         } else {
-            let table = self.permanent_table(name);
-            let exists = self.exists(&table);
-            (table, exists)
+            let exists = self.exists(&permanent);
+            (permanent, exists)
         };
-        let was_dropped = self.dropped.remove(&table);
-        self.trace.create_table(&table, &row, exists && !was_dropped && !has_option("replace"));
+
+        if may_stay_visible {
+            self.trace.drop_table(&table);
+        }
+        let is_replaced = self.dropped.remove(&table) || has_option("replace");
+        self.trace.create_table(&table, &row, may_stay_visible || (exists && !is_replaced));
 
         let like_at = name.tokens.end + usize::from(tokens.is_symbol(name.tokens.end, b'('));
         if tokens.keyword(like_at) == "like"
@@ -170,18 +184,33 @@ impl FlowTracer<'_> {
                 && let Some(column) = column_name_at(tokens, column_after(tokens, at))
             {
                 self.trace.drop_column(&table, &column);
-            } else if tokens.keyword(at) == "add" && table.is_temporary() {
-                let definition = column_after(tokens, at)..tokens.len();
-                if let Some(column) = column_name_at(tokens, definition.start) {
-                    self.trace.add_column(&table, &column);
-                    self.note_if_computed(tokens, definition, &table);
-                }
+            } else if tokens.keyword(at) == "add" {
+                self.trace_added_columns(tokens, column_after(tokens, at), &table);
             }
         }
 
         self.trace.rename_columns(&table, &renames);
         if let Some(new_name) = new_name {
             self.rename_table(&table, &new_name);
+        }
+    }
+
+    /// Records the column whose definition starts at `at`, or a list of such definitions in parentheses.
+    fn trace_added_columns(&mut self, tokens: &Tokens, at: usize, table: &TableName) {
+        let is_list = tokens.is_symbol(at, b'(');
+        let mut definitions =
+            tokens.split_at_commas(if is_list { inside(tokens, at) } else { at..tokens.len() });
+        if !is_list {
+            definitions.truncate(1);
+        }
+
+        for definition in definitions {
+            let Some(column) = column_name_at(tokens, definition.start) else { continue };
+            self.trace.add_column(table, &column);
+            if tokens.find_keyword(definition.clone(), &["first", "after"]) < definition.end {
+                self.trace.forget_column_order(table);
+            }
+            self.note_if_computed(tokens, definition, table);
         }
     }
 

@@ -9,19 +9,19 @@ mod triggers;
 mod values;
 mod writes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use writ_decision::flows::{
     FlowContext, FlowTrace, Row, Scope, Sources, StatementFlows, TableName, ValueForm,
 };
-use writ_model::{OpaqueReason, StatementKind};
+use writ_model::StatementKind;
 
-use self::routines::ActiveCall;
+use self::routines::{ActiveCall, BODY_TOKENS_MAX};
 pub use self::triggers::build_catalog;
 use crate::NameScope;
-use crate::catalog::{MysqlCatalog, MysqlRoutine};
-use crate::syntax::lexer::{Tokens, tokenize};
+use crate::catalog::MysqlCatalog;
+use crate::syntax::lexer::{TokenKind, Tokens, tokenize};
 use crate::syntax::tokens::ObjectName;
 
 /// The most queries that are traced in one statement. Any further one counts as reading all that the statement reads.
@@ -43,12 +43,10 @@ pub(crate) fn trace_flows(
     let stores_values =
         uses_variables || sets_insert_id || has_kind(&[K::Insert, K::Update, K::Set]);
     let defines_table = context.facts.ddl.kinds.contains("table");
-    let calls_routine = has_kind(&[K::Call])
-        || context.facts.opaque.iter().any(|reason| {
-            matches!(reason, OpaqueReason::UntrustedFunction(_) | OpaqueReason::UnverifiedCall(_))
-        });
+    // Calls of routines are opaque, and so are the other statements that run SQL.
+    let may_run_code = !context.facts.opaque.is_empty();
     let may_move_data =
-        defines_table || calls_routine || (stores_values && context.may_read_sensitive_data());
+        defines_table || may_run_code || (stores_values && context.may_read_sensitive_data());
     if !may_move_data && !context.may_involve_program() {
         return None;
     }
@@ -57,7 +55,7 @@ pub(crate) fn trace_flows(
     let mut tracer = FlowTracer::new(catalog, names, context);
     tracer.trace_statement(&tokens, 0..tokens.len());
     if has_kind(&[K::Select, K::Insert, K::Update, K::Delete, K::Set]) {
-        tracer.trace_remaining_calls(&tokens, 0);
+        tracer.trace_skipped_effects(&tokens);
     }
     if context.facts.rows.has_returning {
         tracer.trace.return_rows(&Row::unknown(tracer.unknown_sources()));
@@ -79,8 +77,12 @@ struct FlowTracer<'a> {
     inserted: Option<Row>,
     /// The routines whose bodies are being traced, the innermost last.
     calls: Vec<ActiveCall<'a>>,
-    /// The routine of each call that was traced, in order.
-    called: Vec<&'a MysqlRoutine>,
+    /// The calls and the assignments that were traced, each as the address of its statement's SQL and its position.
+    traced_effects: BTreeSet<(usize, usize)>,
+    /// The results of the views that routines have created.
+    views: BTreeMap<TableName, Row>,
+    /// The number of tokens of stored code that may still be traced.
+    body_tokens_left: usize,
     /// The tables that a routine has dropped. That may depend on a condition, so they can still be read.
     dropped: BTreeSet<TableName>,
     /// True if stored code may store values that the trace has missed.
@@ -100,7 +102,9 @@ impl<'a> FlowTracer<'a> {
             ctes: Vec::new(),
             inserted: None,
             calls: Vec::new(),
-            called: Vec::new(),
+            traced_effects: BTreeSet::new(),
+            views: BTreeMap::new(),
+            body_tokens_left: BODY_TOKENS_MAX,
             dropped: BTreeSet::new(),
             has_gaps: false,
             depth: 0,
@@ -115,11 +119,18 @@ impl<'a> FlowTracer<'a> {
             "update" => self.trace_update(tokens, range),
             "create" | "alter" => self.trace_definition(tokens),
             "rename" => self.trace_rename_tables(tokens),
+            "set" if tokens.keyword(start + 1) == "statement" => {
+                let inner = tokens.find_keyword(range.clone(), &["for"]) + 1..range.end;
+                self.trace_nested_sql(&tokens.text(inner));
+            }
+            // Only SQL that is written as one literal can be followed.
+            "prepare" => self.trace_dynamic_sql(tokens, start + 3),
+            "execute" => self.trace_dynamic_sql(tokens, start + 2),
             "set" => self.trace_set(tokens, start + 1..range.end),
             "call" => self.trace_procedure_call(tokens, start + 1),
             "with" => {
                 let body_start = self.add_ctes(tokens, range.clone());
-                self.trace_statement(tokens, body_start..range.end);
+                self.descend(|tracer| tracer.trace_statement(tokens, body_start..range.end));
             }
             // MariaDB's ANALYZE runs its statement.
             "analyze" => {
@@ -139,6 +150,28 @@ impl<'a> FlowTracer<'a> {
                     self.trace.return_rows(&result);
                 }
             }
+        }
+    }
+
+    /// Traces a statement that another one runs. The readers of DDL expect its verb to be the first token.
+    fn trace_nested_sql(&mut self, sql: &str) {
+        let tokens = self.tokenize_stored_sql(sql);
+        let traced = tokens.and_then(|tokens| {
+            self.spend_tokens(tokens.len())?;
+            self.descend(|tracer| tracer.trace_statement(&tokens, 0..tokens.len()))
+        });
+        self.has_gaps |= traced.is_none();
+    }
+
+    /// Traces the SQL in the string literal at `at`.
+    fn trace_dynamic_sql(&mut self, tokens: &Tokens, at: usize) {
+        let literal = tokens.text(at..at + 1);
+        let inner = literal.get(1..literal.len().saturating_sub(1));
+        match inner {
+            Some(sql) if tokens.kind(at) == TokenKind::String => {
+                self.trace_nested_sql(&sql.replace("''", "'").replace("\\'", "'"));
+            }
+            Some(_) | None => self.has_gaps = true,
         }
     }
 

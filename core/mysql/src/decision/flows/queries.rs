@@ -266,6 +266,10 @@ impl FlowTracer<'_> {
             }
         }
 
+        if let Some(row) = self.views.get(&table) {
+            return (Some(table), row.clone());
+        }
+
         let mut row = self.table_row(&table, self.value_form());
         let described = self.catalog.table(&table.schema, &table.name);
         if let Some(definition) = described.and_then(|it| it.definition.as_deref()) {

@@ -8,20 +8,22 @@ use std::ops::Range;
 
 use writ_decision::flows::{Row, Sources, TableName, ValueForm};
 
-use super::{FlowTracer, inside};
+use super::{FlowTracer, inside, starts_query};
 use crate::catalog::{MysqlRoutine, MysqlTable, RoutineKind};
 use crate::syntax::lexer::{TokenKind, Tokens, tokenize};
 use crate::syntax::tokens::before;
 
-/// The most calls that are traced for one statement.
-const CALLS_MAX: usize = 1_024;
+/// The most tokens of stored code that are traced for one statement. Other sessions wait meanwhile.
+pub(super) const BODY_TOKENS_MAX: usize = 400_000;
 /// The deepest chain of calls that is traced.
 const CALL_DEPTH_MAX: usize = 16;
 /// The number of times that a body with a loop or a cursor is traced, because a value can reach an earlier statement.
 const LOOP_PASSES: usize = 3;
 
-const DATA_VERBS: [&str; 10] =
-    ["call", "declare", "fetch", "insert", "replace", "return", "select", "set", "update", "with"];
+const DATA_VERBS: [&str; 12] = [
+    "call", "declare", "execute", "fetch", "insert", "prepare", "replace", "return", "select",
+    "set", "update", "with",
+];
 const DEFINITION_VERBS: [&str; 4] = ["alter", "create", "drop", "rename"];
 const LOOP_WORDS: [&str; 5] = ["cursor", "for", "loop", "repeat", "while"];
 
@@ -35,8 +37,19 @@ pub(super) struct ActiveCall<'a> {
     variables: BTreeMap<String, Row>,
     /// The sources of its arguments, and of the tables that it has read.
     pub(super) reads: Sources,
+    /// The sources of the conditions of each open IF or CASE. They pass to variables and to the result.
+    conditions: Vec<Sources>,
     /// The sources of a function's result.
     result: Sources,
+}
+
+impl ActiveCall<'_> {
+    /// Returns the sources of the conditions under which the current statement runs.
+    fn condition_sources(&self) -> Sources {
+        let mut all = Sources::default();
+        self.conditions.iter().for_each(|sources| all.add(sources));
+        all
+    }
 }
 
 impl<'a> FlowTracer<'a> {
@@ -80,11 +93,20 @@ impl<'a> FlowTracer<'a> {
         result
     }
 
-    /// Traces the functions in `tokens` that only a filter or a condition calls. `earlier_calls` were made by other statements.
-    pub(super) fn trace_remaining_calls(&mut self, tokens: &Tokens, earlier_calls: usize) {
+    /// Traces the calls and the `:=` in the clauses of a statement that pass on no tag, such as its filter.
+    pub(super) fn trace_skipped_effects(&mut self, tokens: &Tokens) {
         for at in 0..tokens.len() {
-            let Some((function, _)) = self.find_stored_function(tokens, at) else { continue };
-            if !self.called.iter().skip(earlier_calls).any(|it| std::ptr::eq(*it, function)) {
+            let is_traced = self.traced_effects.contains(&(tokens.sql.as_ptr().addr(), at));
+            if is_traced || tokens.is_symbol(before(at), b'.') {
+                continue;
+            }
+
+            // The reader of `SET` has traced the assignments that start its items.
+            let assigns =
+                tokens.kind(at) == TokenKind::UserVariable && tokens.is_symbol(at + 1, b':');
+            if assigns && !is_item_of_set(at, tokens) {
+                self.assign_variable(tokens, at, &self.unknown_sources());
+            } else if let Some((function, _)) = self.find_stored_function(tokens, at) {
                 let arguments = vec![self.unknown_sources(); function.parameters.len()];
                 self.trace_body(function, &arguments);
             }
@@ -130,13 +152,17 @@ impl<'a> FlowTracer<'a> {
             trigger_table: Some(name),
             reads: row.all_sources(),
             variables: [("new".to_owned(), row.clone()), ("old".to_owned(), row)].into(),
-            result: Sources::default(),
+            ..ActiveCall::default()
         };
         self.trace_statements(trigger, call);
     }
 
     /// Records what a routine stores, and returns its final state.
-    fn trace_body(&mut self, routine: &'a MysqlRoutine, arguments: &[Sources]) -> ActiveCall<'a> {
+    pub(super) fn trace_body(
+        &mut self,
+        routine: &'a MysqlRoutine,
+        arguments: &[Sources],
+    ) -> ActiveCall<'a> {
         let mut call = ActiveCall { routine: Some(routine), ..ActiveCall::default() };
         for (parameter, sources) in routine.parameters.iter().zip(arguments) {
             let value = if parameter.is_input { sources.clone() } else { Sources::default() };
@@ -147,7 +173,7 @@ impl<'a> FlowTracer<'a> {
         // A recursive routine is followed into itself once.
         let active = self.calls.iter().filter_map(|it| it.routine);
         let is_repeated = active.filter(|it| std::ptr::eq(*it, routine)).count() > 1;
-        if is_repeated || self.called.len() >= CALLS_MAX || self.calls.len() >= CALL_DEPTH_MAX {
+        if is_repeated || self.body_tokens_left == 0 || self.calls.len() >= CALL_DEPTH_MAX {
             self.has_gaps = true;
             return call;
         }
@@ -159,7 +185,6 @@ impl<'a> FlowTracer<'a> {
         routine: &'a MysqlRoutine,
         call: ActiveCall<'a>,
     ) -> ActiveCall<'a> {
-        self.called.push(routine);
         let texts = routine.statements();
         let statements: Vec<Tokens> =
             texts.iter().filter_map(|sql| self.tokenize_stored_sql(sql)).collect();
@@ -172,22 +197,34 @@ impl<'a> FlowTracer<'a> {
         let outer_ctes = take(&mut self.ctes);
         let outer_inserted = self.inserted.take();
         let outer_database = replace(&mut self.database, routine.schema.clone());
+        let outer_effects = take(&mut self.traced_effects);
+        let is_call_conditional = self.trace.is_conditional;
         self.calls.push(call);
 
         for pass in 0..if has_loop { LOOP_PASSES } else { 1 } {
             for statement in &statements {
-                let earlier_calls = self.called.len();
-                self.trace_body_statement(statement, pass == 0);
-                self.trace_remaining_calls(statement, earlier_calls);
+                if self.spend_tokens(statement.len()).is_some() {
+                    self.trace_body_statement(statement, pass == 0);
+                    self.trace_skipped_effects(statement);
+                }
+                self.trace.is_conditional = is_call_conditional;
                 self.ctes.clear();
             }
         }
 
+        self.traced_effects = outer_effects;
         self.scope = outer_scope;
         self.ctes = outer_ctes;
         self.inserted = outer_inserted;
         self.database = outer_database;
         self.calls.pop().unwrap_or_default()
+    }
+
+    /// Counts tokens against the limit of the trace. Returns `None` once that is reached.
+    pub(super) fn spend_tokens(&mut self, count: usize) -> Option<()> {
+        self.body_tokens_left = self.body_tokens_left.saturating_sub(count.max(1));
+        self.has_gaps |= self.body_tokens_left == 0;
+        (self.body_tokens_left > 0).then_some(())
     }
 
     pub(super) fn tokenize_stored_sql(&self, sql: &str) -> Option<Tokens> {
@@ -199,9 +236,10 @@ impl<'a> FlowTracer<'a> {
     fn trace_body_statement(&mut self, tokens: &Tokens, is_first_pass: bool) {
         let start = self.trace_control_words(tokens);
         let statement = start..tokens.len();
+        self.trace.is_conditional |= self.calls.last().is_some_and(|it| !it.conditions.is_empty());
 
         match tokens.keyword(start) {
-            "" => {}
+            _ if statement.is_empty() => {}
             "declare" => self.trace_declaration(tokens, statement),
             "fetch" => {
                 let cursor_at = tokens.skip_keywords(start + 1, &["next", "from"]);
@@ -212,20 +250,22 @@ impl<'a> FlowTracer<'a> {
                 let sources = self.trace_value(tokens, start + 1..tokens.len());
                 if let Some(call) = self.calls.last_mut() {
                     call.result.add(&sources);
+                    call.result.add(&call.condition_sources());
                 }
             }
             // Such a query returns no rows to the client.
-            "select" if tokens.find_keyword(statement.clone(), &["into"]) < tokens.len() => {
+            "select" | "" if tokens.find_keyword(statement.clone(), &["into"]) < tokens.len() => {
                 self.trace_query(tokens, statement);
             }
 
-            // The readers of DDL expect its verb to be the first token.
-            verb if DEFINITION_VERBS.contains(&verb) => {
-                match self.tokenize_stored_sql(&tokens.text(statement)) {
-                    Some(own) if is_first_pass && verb == "drop" => self.trace_drop_tables(&own),
-                    Some(own) if is_first_pass => self.trace_statement(&own, 0..own.len()),
-                    Some(_) | None => {}
+            verb if DEFINITION_VERBS.contains(&verb) && !is_first_pass => {}
+            "drop" => {
+                if let Some(own) = self.tokenize_stored_sql(&tokens.text(statement)) {
+                    self.trace_drop_tables(&own);
                 }
+            }
+            verb if DEFINITION_VERBS.contains(&verb) => {
+                self.trace_nested_sql(&tokens.text(statement))
             }
             _ => self.trace_statement(tokens, statement),
         }
@@ -233,16 +273,34 @@ impl<'a> FlowTracer<'a> {
 
     /// Returns the position of a statement after labels, conditions and the heads of blocks, loops and handlers.
     fn trace_control_words(&mut self, tokens: &Tokens) -> usize {
+        let mut condition_end = 0;
         for at in tokens.top_level(0..tokens.len()) {
             let word = tokens.keyword(at);
             let is_function =
                 matches!(word, "insert" | "replace") && tokens.is_symbol(at + 1, b'(');
             let is_handler = word == "declare" && tokens.keyword(at + 2) == "handler";
-            if is_function || is_handler || tokens.is_symbol(before(at), b'.') {
+            if at < condition_end || is_function || is_handler || tokens.is_symbol(before(at), b'.')
+            {
                 continue;
             }
-            if DATA_VERBS.contains(&word) || DEFINITION_VERBS.contains(&word) {
+
+            let may_start_statement = at == 0
+                || matches!(tokens.keyword(at - 1), "begin" | "do" | "else" | "loop" | "then");
+            let starts_enclosed_query =
+                may_start_statement && tokens.is_symbol(at, b'(') && starts_query(tokens, at);
+            if starts_enclosed_query
+                || DATA_VERBS.contains(&word)
+                || DEFINITION_VERBS.contains(&word)
+            {
                 return at;
+            }
+
+            if matches!(word, "if" | "case" | "elseif" | "when") {
+                condition_end = tokens.find_keyword(at..tokens.len(), &["then"]);
+                self.trace_condition(tokens, at..condition_end);
+                if condition_end == tokens.len() {
+                    condition_end = at;
+                }
             }
 
             // MariaDB's `FOR record IN (query) DO` can also name a cursor.
@@ -258,6 +316,20 @@ impl<'a> FlowTracer<'a> {
             }
         }
         tokens.len()
+    }
+
+    /// Records the words from `IF`, `CASE`, `ELSEIF` or `WHEN` up to `THEN`, or the end of such a statement.
+    fn trace_condition(&mut self, tokens: &Tokens, words: Range<usize>) {
+        let sources = self.trace_value(tokens, words.start + 1..words.end);
+        let Some(call) = self.calls.last_mut() else { return };
+
+        // Without THEN, the word is a function or an expression in the condition of a loop.
+        let has_then = words.end < tokens.len();
+        match tokens.keyword(words.start) {
+            _ if tokens.keyword(before(words.start)) == "end" => drop(call.conditions.pop()),
+            "if" | "case" if has_then => call.conditions.push(sources),
+            _ => call.conditions.last_mut().into_iter().for_each(|open| open.add(&sources)),
+        }
     }
 
     /// Records `DECLARE name CURSOR FOR query`, or `DECLARE names type [DEFAULT value]`.
@@ -287,6 +359,9 @@ impl<'a> FlowTracer<'a> {
             return;
         };
 
+        let mut row = row.clone();
+        row.merge(&Row::unknown(call.condition_sources()));
+
         // A trigger's later statements see the assigned value too, but get its tags through that column.
         if let Some(table) = &call.trigger_table
             && name == "new"
@@ -300,6 +375,12 @@ impl<'a> FlowTracer<'a> {
         if known.columns.len() != row.columns.len() {
             known.forget_positions();
         }
-        known.merge(row);
+        known.merge(&row);
     }
+}
+
+/// Returns true if the variable at `at` starts an item of a `SET` statement.
+fn is_item_of_set(at: usize, tokens: &Tokens) -> bool {
+    let set_at = tokens.find_keyword(0..at, &["set"]);
+    set_at < at && tokens.split_at_commas(set_at + 1..tokens.len()).iter().any(|it| it.start == at)
 }

@@ -45,6 +45,7 @@ impl FlowTracer<'_> {
         let word = tokens.keyword(at);
         let is_call = tokens.is_symbol(at + 1, b'(');
         if let Some((function, open)) = self.find_stored_function(tokens, at) {
+            self.traced_effects.insert((tokens.sql.as_ptr().addr(), at));
             sources.add(&self.trace_function_call(tokens, function, open));
             return tokens.skip_group(open);
         }
@@ -58,6 +59,7 @@ impl FlowTracer<'_> {
                 let value_end =
                     tokens.split_at_commas(rest.clone()).first().map_or(rest.end, |it| it.end);
                 let value = self.trace_value(tokens, at + 3..value_end);
+                self.traced_effects.insert((tokens.sql.as_ptr().addr(), at));
                 self.assign_variable(tokens, at, &value);
                 sources.add(&value);
                 return value_end;

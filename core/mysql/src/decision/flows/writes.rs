@@ -165,7 +165,11 @@ impl FlowTracer<'_> {
             for ListedTable { alias, table, row } in tables {
                 let is_target = match qualifier {
                     Some(qualifier) => alias.to_lowercase() == qualifier.to_lowercase(),
-                    None => row.sources_named(&column).is_some() || row.rest.is_some(),
+                    None => {
+                        tables.len() == 1
+                            || row.sources_named(&column).is_some()
+                            || row.rest.is_some()
+                    }
                 };
                 if is_target && let Some(table) = table {
                     self.note_target(table, row.clone());

@@ -129,7 +129,12 @@ impl FlowTracer<'_> {
         // The variables are the outermost level of the scope.
         self.scope.enter();
         let mut fetchable = Vec::new();
+        let is_call_conditional = self.trace.is_conditional;
+        let mut open_branches = 0_usize;
         for statement in words.split(ends_statement) {
+            open_branches = open_branches.saturating_add_signed(count_opened_branches(statement));
+            self.trace.is_conditional = is_call_conditional || open_branches > 0;
+
             // If the SQL that EXECUTE runs can be reconstructed, it is traced in place of the EXECUTE.
             let expanded =
                 split_before_any_token(statement, &[T::Execute]).and_then(|(before, execute)| {
@@ -141,6 +146,7 @@ impl FlowTracer<'_> {
                 self.trace_block_statement(statement, &mut fetchable);
             }
         }
+        self.trace.is_conditional = is_call_conditional;
         self.scope.leave();
     }
 
@@ -197,6 +203,17 @@ impl FlowTracer<'_> {
         for (position, variable) in variables.iter().enumerate() {
             self.scope.add_record(variable, Row::unknown(row.sources_at(position)));
         }
+    }
+}
+
+/// Returns the number of IF and CASE statements that begin before a statement's SQL, or -1 for the end of one.
+fn count_opened_branches(words: &[Word<'_>]) -> isize {
+    let head = split_before_sql(words).map_or(words, |(before, _)| before);
+    let count = |tokens: &[T]| head.iter().filter(|word| tokens.contains(&word.token)).count();
+    match head {
+        [Word { token: T::EndP, .. }, Word { token: T::IfP | T::Case, .. }] => -1,
+        // A CASE expression has its END in the same statement.
+        _ => count(&[T::IfP, T::Case]).saturating_sub(count(&[T::EndP])).cast_signed(),
     }
 }
 

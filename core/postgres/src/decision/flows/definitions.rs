@@ -122,7 +122,15 @@ impl FlowTracer<'_> {
     }
 
     fn create_table(&mut self, relation: Option<&pb::RangeVar>, row: &Row) {
-        let Some(table) = relation.map(|it| self.name_of_new_relation(it)) else { return };
+        let Some(mut table) = relation.map(|it| self.name_of_new_relation(it)) else { return };
+
+        // A temporary table that may not be created must not hide the table that later statements would then write.
+        let namesake = self.resolve_table("", &table.name);
+        if self.trace.is_conditional && table.is_temporary() && self.exists(&namesake) {
+            self.trace.drop_table(&namesake);
+            table = namesake;
+        }
+
         let is_taken = self.exists(&table);
         self.trace.create_table(&table, row, is_taken);
     }

@@ -77,6 +77,8 @@ struct FlowTracer<'a> {
     calls: Vec<calls::ActiveCall>,
     /// The functions whose bodies were traced, by OID, each with the sources of its arguments.
     traced_calls: Vec<(u32, Sources)>,
+    /// The OID of each relation that was read, in order.
+    read_relations: Vec<u32>,
     view_depth: usize,
     queries_left: usize,
 }
@@ -93,6 +95,7 @@ impl<'a> FlowTracer<'a> {
             function_reads: BTreeMap::new(),
             calls: Vec::new(),
             traced_calls: Vec::new(),
+            read_relations: Vec::new(),
             view_depth: 0,
             queries_left: QUERIES_MAX,
         }

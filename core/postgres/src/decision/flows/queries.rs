@@ -273,6 +273,7 @@ impl FlowTracer<'_> {
         let mut row = self.trace.table_row(table, self.form);
         let is_unchanged = self.trace.exists_after_changes(table).is_none();
         let relation = self.trace.context.catalog.relation(&table.schema, &table.name);
+        self.read_relations.extend(relation.map(|it| it.oid));
 
         // Several system views show the session's settings.
         if relation.is_some_and(Relation::is_system) {

@@ -1,7 +1,7 @@
 //! Records what INSERT, UPDATE and MERGE store, and finds the sources of RETURNING.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_decision::flows::{Row, Sources, TableName};
+use writ_decision::flows::{Row, Sources, TableName, ValueForm};
 
 use super::FlowTracer;
 use crate::syntax_tree::nodes::assigned_columns;
@@ -93,8 +93,15 @@ impl FlowTracer<'_> {
 
         let table = self.resolve_relation(relation);
         if self.is_plain_view(&table) {
+            let earlier_reads = self.read_relations.len();
             let row = self.with_real_values(|tracer| tracer.read_table(&table));
             self.trace.note_written_columns(&table, row);
+
+            // The facts lack the tables that stored code writes, and only such code gets real values.
+            if self.form == ValueForm::Real {
+                let bases = self.read_relations.split_off(earlier_reads);
+                self.trace.note_tables_behind_view(&table, bases);
+            }
         }
         Some(TargetTable { table, alias: alias.clone() })
     }

@@ -9,6 +9,8 @@ use writ_model::ColumnRef;
 use writ_mysql::quote_name;
 
 use super::served::MysqlDatabase;
+use writ_mysql::catalog::ExactBodies;
+
 use super::{CATALOG_TIMEOUT_SECONDS, open_reader, read_listing};
 use crate::database::deployment::{DeploymentConnections, DeploymentReader};
 use crate::database::registry::served::refresh_database;
@@ -45,7 +47,9 @@ impl DeploymentReader for MysqlDatabase {
         // Record the objects that the database has now.
         let opened = open_reader(self.main_login_target(), "", CATALOG_TIMEOUT_SECONDS).await;
         let mut connection = opened.map_err(|error| error.to_string())?;
-        let listing = read_listing(&mut connection).await.map_err(|error| error.to_string())?;
+        let listing = read_listing(&mut connection, &mut ExactBodies::default())
+            .await
+            .map_err(|error| error.to_string())?;
         let mut snapshot = DatabaseSnapshot::from_objects(
             &tables.catalog.shared,
             tables.sensitive.list(),

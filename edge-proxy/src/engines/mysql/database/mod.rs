@@ -19,6 +19,7 @@ use writ_model::Catalog;
 use writ_model::config::Database;
 use writ_model::lineage::generated_columns;
 use writ_mysql::ServerVersion;
+use writ_mysql::catalog::ExactBodies;
 use writ_mysql::catalog::{
     CatalogListing, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
 };
@@ -99,6 +100,7 @@ struct MysqlCatalogSource {
     connection: Option<MysqlConnection>,
     /// The latest description, and its inputs.
     known: Option<(ServerDescription, Arc<CatalogInputs>)>,
+    bodies: ExactBodies,
     sizes_checked_at: Instant,
     peaks: RowPeaks,
     poll_duration: Duration,
@@ -124,9 +126,10 @@ async fn read_definitions(
     Ok(rows)
 }
 
-/// Reads all definitions on a connection from [`open_reader`].
+/// Reads all definitions on a connection from [`open_reader`]. `bodies` saves queries if it has been used before.
 pub(crate) async fn read_listing(
     connection: &mut MysqlConnection,
+    bodies: &mut ExactBodies,
 ) -> Result<CatalogListing, MysqlReadError> {
     let server = connection.query(SERVER_QUERY).await?.pop().ok_or(MysqlReadError::Shape)?;
     let text = server.first().ok_or(MysqlReadError::Shape)?;
@@ -136,6 +139,16 @@ pub(crate) async fn read_listing(
     for (rows, sql) in listing.definitions.iter_mut().zip(catalog_queries(version)) {
         *rows = read_definitions(connection, &sql).await?;
     }
+
+    for (row, query) in bodies.missing_bodies(&listing) {
+        match connection.query(query).await {
+            Ok(result) => bodies.add(row, &result),
+            // The object was dropped since it was listed, or is locked. The next poll tries again.
+            Err(MysqlQueryError::Server(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    bodies.apply(&mut listing);
     Ok(listing)
 }
 
@@ -144,7 +157,7 @@ pub(crate) async fn read_catalog_snapshot(
     target: ConnectTarget<'_>,
 ) -> Result<CatalogSnapshot, MysqlReadError> {
     let mut connection = open_reader(target, "", CATALOG_TIMEOUT_SECONDS).await?;
-    let listing = read_listing(&mut connection).await?;
+    let listing = read_listing(&mut connection, &mut ExactBodies::default()).await?;
     let estimates = connection.query(ROW_ESTIMATES_QUERY).await?;
     connection.close().await;
     writ_mysql::decision::catalog_snapshot(&listing, &estimates, target.database)
@@ -176,8 +189,8 @@ impl MysqlCatalogSource {
     ) -> Result<Arc<DatabaseView>, MysqlReadError> {
         let asked = (self.clock)();
         let started = Instant::now();
-        let inputs =
-            CatalogInputs { listing: read_listing(&mut connection).await?, magnitudes: Vec::new() };
+        let listing = read_listing(&mut connection, &mut self.bodies).await?;
+        let inputs = CatalogInputs { listing, magnitudes: Vec::new() };
         self.poll_duration = started.elapsed();
 
         let is_redefined =
@@ -291,6 +304,7 @@ fn start_watching(
             clock,
             connection: None,
             known: None,
+            bodies: ExactBodies::default(),
             sizes_checked_at: Instant::now(),
             peaks: RowPeaks::default(),
             poll_duration: Duration::ZERO,
