@@ -17,16 +17,8 @@ const WRITE_PRIVILEGES: [&str; 4] = ["INSERT", "UPDATE", "DELETE", "CREATE TEMPO
 /// demand `SELECT` on the schema too, even to change a temporary table.
 const ROW_PRIVILEGES: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
 /// The privileges that an account has on a schema that it owns. Filling or renaming a new table needs `INSERT`.
-const OWNER_PRIVILEGES: [&str; 8] = [
-    "CREATE",
-    "ALTER",
-    "DROP",
-    "INDEX",
-    "CREATE VIEW",
-    "INSERT",
-    "REFERENCES",
-    "CREATE TEMPORARY TABLES",
-];
+const OWNER_PRIVILEGES: [&str; 7] =
+    ["CREATE", "ALTER", "DROP", "INDEX", "CREATE VIEW", "INSERT", "CREATE TEMPORARY TABLES"];
 /// Those of them that can be granted on a table.
 const TABLE_PRIVILEGES: [&str; 6] =
     ["SELECT", "SHOW VIEW", "REFERENCES", "INSERT", "UPDATE", "DELETE"];

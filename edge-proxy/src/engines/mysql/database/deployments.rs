@@ -6,11 +6,10 @@ use writ_decision::limited_roles::{RoleAction, RoleRequest};
 use writ_edge_mysql::MysqlStateSource;
 use writ_enforcement::deployment::{DatabaseSnapshot, SAMPLE_ROWS, UsedColumns, VALUE_CHARS_MIN};
 use writ_model::ColumnRef;
+use writ_mysql::catalog::ExactBodies;
 use writ_mysql::quote_name;
 
 use super::served::MysqlDatabase;
-use writ_mysql::catalog::ExactBodies;
-
 use super::{CATALOG_TIMEOUT_SECONDS, open_reader, read_listing};
 use crate::database::deployment::{DeploymentConnections, DeploymentReader};
 use crate::database::registry::served::refresh_database;

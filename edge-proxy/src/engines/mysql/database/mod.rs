@@ -19,9 +19,8 @@ use writ_model::Catalog;
 use writ_model::config::Database;
 use writ_model::lineage::generated_columns;
 use writ_mysql::ServerVersion;
-use writ_mysql::catalog::ExactBodies;
 use writ_mysql::catalog::{
-    CatalogListing, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
+    CatalogListing, ExactBodies, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
 };
 use writ_mysql::decision::build_catalog;
 use writ_node::Clock;
