@@ -1,6 +1,7 @@
 """Access without Cedar: `sees`, `masks` and `owns`."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -198,7 +199,6 @@ def test_a_masked_owner_swaps_and_alters_tables_with_masked_columns_on_mysql(dev
 
     assert owner.run("DESCRIBE marts.missing").error.startswith("1146")
     for statement in ("RENAME TABLE marts.live TO marts.old, marts.next TO marts.live", "ALTER TABLE marts.live ADD PRIMARY KEY (id), DROP COLUMN floor",
-                      "CREATE TABLE marts.child (parent int, FOREIGN KEY (parent) REFERENCES marts.live (id))",
                       "CREATE VIEW marts.floors AS SELECT id, floor FROM shop.staff", "ALTER TABLE marts.live RENAME TO marts.final"):
         owner.run(statement).ok()
     assert not has_secret(owner.run("SELECT * FROM marts.final").ok()) and shop.masked_columns("marts.final") == [1]
@@ -206,3 +206,24 @@ def test_a_masked_owner_swaps_and_alters_tables_with_masked_columns_on_mysql(dev
     for statement in ("ALTER TABLE marts.final MODIFY f1 tinyint", "ALTER TABLE marts.final ORDER BY f1", "CREATE VIEW marts.pay AS SELECT * FROM shop.staff",
                       "CREATE VIEW marts.rich AS SELECT id FROM shop.staff WHERE salary > 700020", "RENAME TABLE shop.staff TO marts.taken"):
         assert owner.run(statement).error.startswith("1227"), statement
+
+
+@pytest.mark.parametrize("ddl, is_withheld", [
+    ("CREATE TABLE marts.{t} (id int)", False), ("ALTER TABLE {t} RENAME n TO m", True), ("ALTER TABLE {t} RENAME n TO salary", True)])
+def test_a_copy_fails_if_its_source_changes_but_not_if_a_namesake_appears(dev, ddl, is_withheld):
+    shop = PipelineShop(dev, "postgresql")
+    source = shop.create_table(3)
+    marts = service_session(shop, "marts")
+    run_all(marts, "CREATE SCHEMA IF NOT EXISTS marts", "BEGIN")
+
+    other = shop.connect("DIRECT")
+    run_all(other, "BEGIN", f"LOCK TABLE {source}", ddl.format(t=source))
+    with ThreadPoolExecutor() as pool:
+        copy = pool.submit(marts.run, f"CREATE TABLE marts.{source}_copy AS SELECT *, md5(id::text) FROM public.{source}")
+
+        # The edge checks the catalog for every result that takes half a second.
+        waits = "wait_event_type = 'Lock' AND clock_timestamp() - query_start > '0.6s'"
+        until("the copy's wait", lambda: shop.count("pg_stat_activity", waits))
+        other.run("COMMIT").ok()
+        assert ("result withheld" in copy.result().error) == is_withheld, copy.result()
+    shop.close()

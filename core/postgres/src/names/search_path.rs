@@ -140,7 +140,7 @@ impl NameContext {
     }
 
     /// The lookup order with the implicit schemas made explicit.
-    pub(crate) fn effective_path(&self) -> impl Iterator<Item = &str> {
+    pub fn effective_path(&self) -> impl Iterator<Item = &str> {
         let named = || {
             let role = self.role.as_str();
             self.search_path.iter().map(move |s| if s == "$user" { role } else { s.as_str() })

@@ -50,9 +50,28 @@ impl StatementEvaluator {
             let here = basis.catalog.relation(&relation.schema, &relation.name);
             here.is_some_and(|here| here.oid != relation.oid)
         };
-        BasisInputs { catalog: &self.inputs.state().catalog, ..basis }
-            .digest_dependencies(&texts, &facts, &replaced)
+        let committed = BasisInputs { catalog: &self.inputs.state().catalog, ..basis };
+
+        // A relation outside the search path cannot take the place of one that the analysis has resolved. It may only
+        // share a word with the SQL, as a dbt model does with its source.
+        let is_resolved = decisions.iter().all(|it| has_only_resolved_names(&it.facts));
+        let used = find_dependencies(&[], &facts, committed.catalog, committed.names).relations;
+        let is_unrelated = |relation: &Relation| {
+            is_resolved
+                && !used.contains_key(&relation.oid)
+                && !committed.names.effective_path().any(|schema| schema == relation.schema)
+        };
+
+        committed.digest_dependencies(&texts, &facts, &|it| replaced(it) || is_unrelated(it))
     }
+}
+
+/// Returns true if `facts` lists every relation that the statement uses.
+fn has_only_resolved_names(facts: &StatementFacts) -> bool {
+    facts.opaque.is_empty()
+        && facts.executes.is_empty()
+        && facts.cursors.is_empty()
+        && !facts.may_run_user_code(crate::ENGINE)
 }
 
 impl BasisInputs<'_> {

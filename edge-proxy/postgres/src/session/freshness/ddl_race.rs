@@ -101,6 +101,8 @@ pub(crate) struct DdlRaceDetector {
     /// True if a newer configuration was loaded while statements decided under the old one were in
     /// flight.
     config_refreshed: bool,
+    /// True if such a load has changed the definitions that a statement with uncommitted DDL uses.
+    has_changed_dependencies: bool,
     /// True if a change reports its outcome although its objects were redefined.
     pub(crate) has_lost_race: bool,
 }
@@ -142,6 +144,12 @@ impl DdlRaceDetector {
     #[cold]
     pub(crate) fn note_config_refreshed(&mut self, replies: &ReplyTracker) {
         self.config_refreshed |= !replies.pending.is_empty();
+    }
+
+    /// Records that the gate has loaded other definitions than the running statement was decided against.
+    pub(crate) fn note_changed_dependencies(&mut self) {
+        self.config_refreshed = true;
+        self.has_changed_dependencies = true;
     }
 
     #[inline]
@@ -490,6 +498,7 @@ impl FreshnessTracker {
             self.ddl_race.verified_at = now;
             self.ddl_race.resolves_late = false;
             self.ddl_race.config_refreshed = false;
+            self.ddl_race.has_changed_dependencies = false;
             self.ddl_race.has_lost_race = false;
             if replies.transaction == TransactionStatus::Idle {
                 self.transaction_start = now;
@@ -538,6 +547,8 @@ struct UncheckedResult<'a> {
     running: Vec<Arc<PostgresDecision>>,
     /// The digest of their dependencies before the refresh, if the session has uncommitted DDL.
     earlier_digest: Option<BasisDigest>,
+    /// True if an earlier refresh has changed that digest already.
+    has_changed_dependencies: bool,
 }
 
 impl<'a> UncheckedResult<'a> {
@@ -557,7 +568,8 @@ impl<'a> UncheckedResult<'a> {
         let has_uncommitted_ddl = freshness.stale.catalog_in_transaction;
         let earlier_digest =
             if has_uncommitted_ddl { Some(dependency_digest(gate, &running)) } else { None };
-        Self { input, running, earlier_digest }
+        let has_changed_dependencies = freshness.ddl_race.has_changed_dependencies;
+        Self { input, running, earlier_digest, has_changed_dependencies }
     }
 }
 
@@ -589,7 +601,9 @@ fn is_result_valid(
     // possible if the session has uncommitted DDL. `earlier_digest` is then set, and the
     // definitions that the statements use must still have the same digest.
     match result.earlier_digest {
-        Some(digest) => digest == dependency_digest(gate, running),
+        Some(digest) => {
+            !result.has_changed_dependencies && digest == dependency_digest(gate, running)
+        }
         None => running.iter().all(|decision| is_decision_unchanged(gate, decision, prepared, cx)),
     }
 }
@@ -607,7 +621,11 @@ fn running_decisions(replies: &ReplyTracker) -> Vec<Arc<PostgresDecision>> {
     decisions
 }
 
-fn dependency_digest(gate: &impl Gate, running: &[Arc<PostgresDecision>]) -> BasisDigest {
+/// Returns the digest of the committed definitions that the `running` statements use.
+pub(in crate::session) fn dependency_digest(
+    gate: &impl Gate,
+    running: &[Arc<PostgresDecision>],
+) -> BasisDigest {
     let running: Vec<&PostgresDecision> = running.iter().map(|decision| &**decision).collect();
     gate.dependency_digest(&running)
 }

@@ -7,7 +7,7 @@ use writ_enforcement::LostAccess;
 use writ_model::{DurationMs, OpaqueReason, Timestamp, Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::freshness::ddl_race::statements_run_by;
+use crate::session::freshness::ddl_race::{dependency_digest, statements_run_by};
 use crate::session::protocol::pending::PendingReply;
 use crate::session::{Session, StepContext};
 
@@ -59,11 +59,18 @@ pub fn lost_access_reason<G: Gate>(
 
     // Load the latest configuration.
     let version_before = gate.version();
+    let has_uncommitted_ddl = freshness.stale.catalog_in_transaction;
+    let digest_before = has_uncommitted_ddl.then(|| dependency_digest(gate, &running));
     if let Err(error) = gate.refresh(cx.now) {
         return Some(LostAccess::Session(error));
     }
     if gate.version() != version_before {
         freshness.ddl_race.note_config_refreshed(&protocol.replies);
+    }
+
+    // The check of the result can only compare with the definitions that have now been loaded.
+    if digest_before.is_some_and(|digest| digest != dependency_digest(gate, &running)) {
+        freshness.ddl_race.note_changed_dependencies();
     }
 
     // The earlier decisions stand unless the principal or the rules that apply to it have changed.
