@@ -106,6 +106,12 @@ def limits_access_request(shop, connect):
     assert asked.returncode == 1 and "1 hour" in asked.stderr
 
 
+def opens_only_own_schema(shop, connect):
+    """The annotation opens a schema to a read-only session, and lifts no hold."""
+    assert "parity.owns.1" in shop.held(connect("ADMIN"), "CREATE TABLE parity_own.made (id int)")["rules"]
+    assert "read-only" in connect("ADMIN").run("CREATE TABLE made (id int)").error
+
+
 def lasts_seconds(request):
     start, end = (datetime.datetime.fromisoformat(request[it]) for it in ("requested_at", "expires_at"))
     return (end - start).total_seconds()
@@ -144,6 +150,7 @@ ANNOTATIONS = {
     "bytes_per_day": Case([f'@bytes_per_day("7") {PERMIT}'], fails(READ, "bytes for a day", runs=2)),
     "bits_per_hour": Case([f'@bits_per_hour("2") {PERMIT}'], by_engine(limits_guesses, fails("UPDATE customers SET ssn = '500-00-0000' WHERE id < 4", "masked"))),
     "access_mode": Case([f'@access_mode("read_only") {CONNECT}'], fails(WRITE, "read-only")),
+    "owns": Case([f'@access_mode("read_only") {CONNECT}', '@owns("parity_own") permit (principal, action == Action::"Define", resource)'], opens_only_own_schema),
     "idle_timeout": Case([f'@idle_timeout("1s") {CONNECT}'], ends_session()),
     "max_session": Case([f'@max_session("1s") {CONNECT}'], ends_session()),
     "lock_timeout": Case([f'@lock_timeout("1s") @statement_timeout("8s") {CONNECT}'], waits_for_lock),
@@ -199,6 +206,7 @@ ATTRIBUTES = {
     "defines": Attribute('context.defines.containsAny(["products", "public.products", "shop.products"])', [READ, "DROP TABLE products"]),
     "objects": Attribute('context.objects == ["view"]', [READ, "CREATE VIEW ids AS SELECT id FROM products"]),
     "schemas": Attribute('context.schemas.containsAny(["public", "shop"])', ["SELECT 1", READ]),
+    "changed_schemas": Attribute('context.changed_schemas.containsAny(["public", "shop"])', [READ, WRITE]),
     "rows_expected": Attribute("context has rows_expected && context.rows_expected > 100", ["SELECT 1", "SELECT id FROM orders"]),
     "rows_undone": Attribute("context has rows_undone && context.rows_undone > 1000", {"postgresql": [MANY_ROWS, MANY_ROWS], "mysql": [MANY_ROWS]}, holds=True),
     "written": Attribute('context.written == ["products"]', [READ, WRITE]),
