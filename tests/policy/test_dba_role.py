@@ -35,8 +35,9 @@ def test_a_dba_sees_statistics_and_a_developer_does_not(dev):
     assert dev.psql("DEVELOPER", read.replace(" IS NULL", "")) == ""
     assert not SSN.search(dev.psql("DBA1", "SELECT * FROM customers", "SELECT * FROM pg_stats"))
     with connect(dev, "DBA1") as dba, connect(dev) as dana:
-        for sql in "SHOW GLOBAL STATUS", "SHOW STATUS LIKE 'threads%'":
-            assert dba.rows(sql) and dana.query(sql).error.number == 1227
+        for sql in "SHOW GLOBAL STATUS", "SHOW STATUS LIKE 'Com_sel%'":
+            assert "Com_select" in dict(dba.rows(sql))
+            assert not [name for name, _ in dana.rows(sql) if name.startswith(("Com_", "Handler_", "Innodb_", "Rows_"))]
         for sql in "SHOW ENGINE INNODB STATUS", "SELECT * FROM information_schema.global_status, information_schema.innodb_trx":
             assert dba.query(sql).error.number == 1227
 
