@@ -260,6 +260,8 @@ class Corpus:
                    for n, s in zip(NAMES, self.servers)]
         runs = self.both(targets, case, mode)
         self.clean(case, self.servers[:2])
+        if "RENAME label_was TO label" in str(case.cleanup):
+            self.edge.declare_harmless("public.people.label")
         if case.needs_catalog_reload:
             self.reload_edge_catalog()
         result = Result(case, mode, who)

@@ -149,6 +149,11 @@ class Edge:
     def text_url(self, who, database):
         return self.env[f"WRIT_URL_{who}"].replace(f"/{NAMES[0]}?", f"/{database}?")
 
+    def declare_harmless(self, column):
+        """Removes the tags that a name has kept from a rename through the edge."""
+        for database in NAMES:
+            self.run("databases", "classify", database, column, "--harmless")
+
     def declare(self, masks, server):
         """Overrides the classification of every column of the tables in `masks`, in both databases.
 
