@@ -75,3 +75,14 @@ def test_a_read_through_a_function_is_in_the_audit_question(dev):
     with Run(shop, "reader", "ETL") as run:
         run.execute("SELECT top_pay()")
     until("the answer", lambda: "shop.staff.salary" in dev.writ("audit", "ask", "runs", "job=reader", token="AUDITOR").stdout, interval=0.3)
+
+
+def test_computed_sql_is_held_only_if_it_may_copy_a_sensitive_column(shop):
+    def call_with_computed_target(column):
+        sql = f"concat('CREATE TABLE {next(NAMES)}_', v, ' AS SELECT {column} AS n FROM staff')"
+        body = f"SET @q = {sql}; PREPARE s FROM @q; EXECUTE s" if shop.is_mysql else f"EXECUTE {sql}"
+        return f"CALL {create_procedure(shop, body)}(1)"
+
+    shop.run_pipeline(call_with_computed_target("floor"))
+    call = call_with_computed_target("salary")
+    assert "staff.salary" in str(shop.held(shop.pipeline(), call, marker="computed SQL"))

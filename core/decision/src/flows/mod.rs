@@ -5,6 +5,7 @@
 //! existing column that lacks the tag is an *exposure*, and waits for a person's decision.
 
 mod cascades;
+mod computed_sql;
 mod context;
 mod known;
 mod programs;

@@ -10,6 +10,7 @@ use writ_model::flow::{
 use writ_model::{ColumnRef, Decision, Denial, DurationMs, HoldTerms, Tag, Verdict};
 use writ_policy::session::PolicyContext;
 
+use super::computed_sql::hold_untraceable_copy;
 use super::context::FlowContext;
 use super::programs::kind_of_stored_flow;
 use super::rows::Sources;
@@ -31,6 +32,8 @@ pub struct StatementFlows {
     pub exposures: Vec<ColumnFlow>,
     /// The renames that would give a column that is masked for the principal a name that is known as harmless.
     unmasking_renames: Vec<ColumnFlow>,
+    /// A sensitive column that the statement's stored code may copy with computed SQL.
+    untraceable_copy: Option<ColumnRef>,
     /// All flows of the statement, for the audit log.
     pub lineage: BTreeSet<(FlowKind, ColumnFlow)>,
     /// The tags of the values that the session's run or deployment receives unmasked.
@@ -49,6 +52,7 @@ impl StatementFlows {
             unpublished,
             exposures,
             unmasking_renames,
+            untraceable_copy,
             lineage: _,
             returned_tags: _,
             created,
@@ -57,6 +61,7 @@ impl StatementFlows {
         } = self;
         [unpublished, exposures, unmasking_renames].iter().all(|flows| flows.is_empty())
             && created.is_empty()
+            && untraceable_copy.is_none()
             && !depends_on_literal
             && *retained == RetainedValues::default()
     }
@@ -111,7 +116,8 @@ impl FlowTrace<'_> {
     pub fn finish(mut self) -> Option<StatementFlows> {
         let context = self.context;
         let earlier = &context.session.retained;
-        let mut flows = StatementFlows::default();
+        let untraceable_copy = self.untraceable_copy.take();
+        let mut flows = StatementFlows { untraceable_copy, ..StatementFlows::default() };
         self.settle_returned_values(&mut flows);
         self.store_program_values(&mut flows);
         if context.session.run.is_some() {
@@ -243,28 +249,37 @@ pub fn hold_exposures(policy: &PolicyContext<'_>, flows: &StatementFlows, decisi
     if let Some(flow) = flows.unmasking_renames.first() {
         return refuse_unmasking_rename(flow, decision);
     }
-    if flows.exposures.is_empty() {
-        return;
-    }
-    decision.strict = true;
 
     let is_deployment = policy.context.deployment().is_some();
-    if policy.subject.actor.principal.is_in_observe_mode() && !is_deployment {
+    let is_observed = policy.subject.actor.principal.is_in_observe_mode() && !is_deployment;
+    let terms = HoldTerms {
+        approvers: CLASSIFIER_GROUPS.iter().filter_map(|name| name.parse().ok()).collect(),
+        quorum: 1,
+        expires: EXPOSURE_WAIT,
+        ..HoldTerms::default()
+    };
+
+    if flows.exposures.is_empty() {
+        // A deployment's copies are found by their values when it ends.
+        if let Some(source) = &flows.untraceable_copy
+            && decision.verdict == Verdict::Allow
+            && !(is_deployment || is_observed)
+        {
+            hold_untraceable_copy(source, terms, decision);
+        }
+        return;
+    }
+
+    decision.strict = true;
+    if is_observed {
         decision.rules.extend(OBSERVED_EXPOSURE_RULE.parse().ok());
         return;
     }
 
+    let copies = describe_flows(&flows.exposures);
+    let reason = format!("it copies sensitive data into a column that lacks its tag: {copies}");
     decision.rules = EXPOSURE_RULE.parse().into_iter().collect();
-    decision.verdict = Verdict::Hold(HoldTerms {
-        approvers: CLASSIFIER_GROUPS.iter().filter_map(|name| name.parse().ok()).collect(),
-        quorum: 1,
-        expires: EXPOSURE_WAIT,
-        reason: format!(
-            "it copies sensitive data into a column that lacks its tag: {}",
-            describe_flows(&flows.exposures)
-        ),
-        ..HoldTerms::default()
-    });
+    decision.verdict = Verdict::Hold(HoldTerms { reason, ..terms });
 }
 
 fn refuse_unmasking_rename(flow: &ColumnFlow, decision: &mut Decision) {

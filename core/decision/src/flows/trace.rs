@@ -144,6 +144,8 @@ pub struct FlowTrace<'a> {
     pub(super) returned: Sources,
     /// True if the same SQL with other literals could return sensitive values.
     pub(super) depends_on_literal: bool,
+    /// A sensitive column that computed SQL may copy into an unknown table.
+    pub(super) untraceable_copy: Option<ColumnRef>,
 }
 
 impl<'a> FlowTrace<'a> {
@@ -165,6 +167,7 @@ impl<'a> FlowTrace<'a> {
             created_tables: BTreeSet::new(),
             returned: Sources::default(),
             depends_on_literal: false,
+            untraceable_copy: None,
         }
     }
 

@@ -171,7 +171,7 @@ impl<'a> FlowTracer<'a> {
             Some(sql) if tokens.kind(at) == TokenKind::String => {
                 self.trace_nested_sql(&sql.replace("''", "'").replace("\\'", "'"));
             }
-            Some(_) | None => self.has_gaps = true,
+            Some(_) | None => self.note_computed_sql(),
         }
     }
 

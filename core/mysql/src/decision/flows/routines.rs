@@ -220,6 +220,19 @@ impl<'a> FlowTracer<'a> {
         self.calls.pop().unwrap_or_default()
     }
 
+    /// Records that the current routine runs SQL that it has computed, probably from the literals in its body.
+    pub(super) fn note_computed_sql(&mut self) {
+        self.has_gaps = true;
+        let Some(routine) = self.calls.last().and_then(|call| call.routine) else { return };
+
+        let mut literals = Vec::new();
+        for tokens in routine.statements().iter().filter_map(|sql| self.tokenize_stored_sql(sql)) {
+            let positions = (0..tokens.len()).filter(|at| tokens.kind(*at) == TokenKind::String);
+            literals.extend(positions.map(|at| tokens.text(at..at + 1).into_owned()));
+        }
+        self.trace.note_computed_sql(&literals.join(" "));
+    }
+
     /// Counts tokens against the limit of the trace. Returns `None` once that is reached.
     pub(super) fn spend_tokens(&mut self, count: usize) -> Option<()> {
         self.body_tokens_left = self.body_tokens_left.saturating_sub(count.max(1));

@@ -114,6 +114,24 @@ fn expand_format_call(arguments: &[Word<'_>]) -> Option<String> {
     Some(formatted)
 }
 
+/// Returns the values of the string constants among `words`.
+fn join_constants(words: &[Word<'_>]) -> String {
+    let constants = words.iter().filter(|word| word.token == T::Sconst);
+    constants.filter_map(|word| string_value(word.text)).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns true if the verb or the target of the SQL that `execute` runs is in none of its string constants.
+fn has_computed_target(execute: &[Word<'_>]) -> bool {
+    let constants = join_constants(execute);
+    let sql = reconstruct_dynamic_sql(execute).unwrap_or_default();
+    let words = scan_words(&sql).unwrap_or_default();
+    let is_computed = |word: &Word<'_>| !constants.contains(word.text);
+
+    let after_target = [T::Select, T::Set, T::As, T::Using, T::Values];
+    let head = split_before_any_token(&words, &after_target).map_or(&words[..], |(head, _)| head);
+    words.is_empty() || head.iter().any(is_computed)
+}
+
 impl FlowTracer<'_> {
     /// Records what the statements of a DO block store.
     pub(super) fn trace_block(&mut self, block: &DoStmt) {
@@ -131,6 +149,13 @@ impl FlowTracer<'_> {
         let mut fetchable = Vec::new();
         let is_call_conditional = self.trace.is_conditional;
         let mut open_branches = 0_usize;
+
+        let mut executes =
+            words.split(ends_statement).filter_map(|it| split_before_any_token(it, &[T::Execute]));
+        if executes.any(|(_, execute)| has_computed_target(execute)) {
+            self.trace.note_computed_sql(&join_constants(&words));
+        }
+
         for statement in words.split(ends_statement) {
             open_branches = open_branches.saturating_add_signed(count_opened_branches(statement));
             self.trace.is_conditional = is_call_conditional || open_branches > 0;
