@@ -86,3 +86,20 @@ def test_a_first_read_fails_while_an_edge_is_paused_but_not_while_it_is_down(sho
         until("the table", lambda: not session.run(f"CREATE TABLE ml.paused AS SELECT 1 AS id, {salary} AS f1").error, interval=0.1)
 
     until("the tag", lambda: shop.tag_of("paused.f1", "ml") == "pii.salary", interval=0.2)
+
+
+def test_a_run_cannot_write_while_its_edge_has_lost_the_control_plane(shop):
+    with Run(shop, "cut-off") as run:
+        run.execute("CREATE TABLE ml.cut_off (id int, f1 int)")
+        session = run.connect()
+        insert(session, "ml.cut_off", 1)
+
+        shop.dev.kill("CONTROL_PLANE")
+        try:
+            error = until("the refusal", lambda: session.run("INSERT INTO ml.cut_off VALUES (2, 1)").error, interval=0.5)
+            assert "has lost its control plane" in error, error
+            session.run("SELECT count(*) FROM ml.cut_off").ok()
+            shop.run_pipeline("UPDATE staff SET floor = floor WHERE id = 1")
+        finally:
+            shop.dev.bring_back("control-plane")
+        insert(session, "ml.cut_off", 1)

@@ -64,7 +64,7 @@ impl<S: EngineState> SessionInputs<S> {
 
         // Later refreshes compare against these values to detect a change.
         let period = cache_period(inputs.policies, now);
-        let staleness = Staleness::at(now, inputs.config, &*source);
+        let staleness = Staleness::at(now, inputs.config, &*source, authorization.client());
 
         Ok(Self {
             chain_digest: Arc::new(basis::delegation_chain_digest(authorization.actor())),

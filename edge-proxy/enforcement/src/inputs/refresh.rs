@@ -116,7 +116,7 @@ impl<S: EngineState> SessionInputs<S> {
         // state becomes stale, or a group membership expires.
         self.refreshed_at = now;
         let PolicyInputs { config, policies, .. } = self.state.policy_inputs();
-        let current_staleness = Staleness::at(now, config, source);
+        let current_staleness = Staleness::at(now, config, source, self.authorization.client());
         let is_unchanged_by_time = !self.must_reauthorize
             && cache_period(policies, now) == self.period
             && current_staleness == self.staleness
@@ -131,7 +131,7 @@ impl<S: EngineState> SessionInputs<S> {
         // version (epoch), even if the session was idle when that arrived (E5).
         let next_config = next_state.policy_inputs().config;
         let newest_config = if next_config.epoch >= config.epoch { next_config } else { config };
-        let next_staleness = Staleness::at(now, newest_config, source);
+        let next_staleness = Staleness::at(now, newest_config, source, self.authorization.client());
         let is_unchanged_by_time_and_staleness =
             is_unchanged_by_time && next_staleness == self.staleness;
 

@@ -6,9 +6,13 @@ use writ_model::{Decision, Denial, DurationMs, Epoch, StatementFacts, StatementK
 use writ_policy::session::builtin_denial;
 
 use super::source::InputSource;
+use crate::ConnectingClient;
 
 /// The maximum age of the catalog that statements are decided against. The catalog is checked every second.
 pub const CATALOG_AGE_MAX: DurationMs = DurationMs::from_seconds(30);
+
+/// The longest time without the control plane for which a run may write. A keepalive arrives at least every four seconds.
+const RUN_CONTACT_AGE_MAX: DurationMs = DurationMs::from_seconds(10);
 
 /// The refusal of a statement because of one stale input.
 pub(crate) struct StaleRefusal {
@@ -29,6 +33,12 @@ const STALE_CATALOG: StaleRefusal = StaleRefusal {
     next_step: "retry in a moment; if the problem persists, ask the database's owner to check the edge's log",
 };
 
+const STALE_RUN: StaleRefusal = StaleRefusal {
+    rule: "stale-run",
+    reason: "this edge has lost its control plane, so it cannot know which sensitive data the run has read elsewhere",
+    next_step: "retry when the control plane is reachable",
+};
+
 impl StaleRefusal {
     pub(crate) fn denial(&self) -> Denial {
         Denial { reason: self.reason.to_owned(), next_step: self.next_step.to_owned() }
@@ -42,6 +52,8 @@ pub struct Staleness {
     configuration: Option<StaleConfigAction>,
     /// True if the catalog is stale.
     catalog: bool,
+    /// True if the session belongs to a run, whose reads through other edges may be unknown (E12).
+    run: bool,
     /// True if DDL has run through this edge since the catalog was last read.
     needs_reload: bool,
 }
@@ -53,7 +65,9 @@ impl Staleness {
         now: Timestamp,
         config: &EdgeConfig,
         source: &(impl InputSource + ?Sized),
+        client: &ConnectingClient,
     ) -> Self {
+        let is_run = client.delegated.as_ref().is_some_and(|it| it.delegation.job.is_some());
         let expired = config.environment.as_ref().filter(|rules| {
             rules.when_stale != StaleConfigAction::GoOn
                 && now.since(source.last_contact_at(now)) > rules.staleness_max
@@ -62,6 +76,7 @@ impl Staleness {
         Self {
             configuration: expired.map(|rules| rules.when_stale),
             catalog: now.since(source.catalog_as_of()) > CATALOG_AGE_MAX,
+            run: is_run && now.since(source.last_contact_at(now)) > RUN_CONTACT_AGE_MAX,
             needs_reload: false,
         }
     }
@@ -80,7 +95,7 @@ impl Staleness {
     #[inline]
     #[must_use]
     pub fn affects_decisions(self) -> bool {
-        self.configuration.is_some() || self.catalog
+        self.configuration.is_some() || self.catalog || self.run
     }
 
     /// Returns true if the catalog is missing DDL that has run through this edge.
@@ -105,6 +120,9 @@ impl Staleness {
         if is_refused {
             return Some(STALE_CONFIGURATION);
         }
+        if self.run && facts.needs_strict_audit() {
+            return Some(STALE_RUN);
+        }
 
         (self.catalog && needs_catalog(facts)).then_some(STALE_CATALOG)
     }
@@ -122,7 +140,7 @@ pub fn needs_catalog(facts: &StatementFacts) -> bool {
 /// Returns true if the decision comes from [`Staleness::refusal`].
 #[must_use]
 pub fn is_stale_refusal(decision: &Decision) -> bool {
-    let rules = [STALE_CONFIGURATION.rule, STALE_CATALOG.rule];
+    let rules = [STALE_CONFIGURATION.rule, STALE_CATALOG.rule, STALE_RUN.rule];
     decision.rules.iter().any(|rule| rules.contains(&rule.as_str()))
 }
 
