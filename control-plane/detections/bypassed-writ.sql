@@ -4,7 +4,7 @@
 -- key: environment, database
 -- on: server_sessions
 
--- A PostgreSQL server counted more new sessions than all edges together have opened. The edges read their counts at different
+-- A server counted more new sessions than all edges together have opened. The edges read their counts at different
 -- times, so each reading gives a lower and an upper bound on the direct connections. Only a certain difference is reported.
 WITH readings AS (
     SELECT *, split_part(source, '#', 1) || ' ' || process_since::text AS process

@@ -16,6 +16,8 @@ CREATE TABLE badges (id int PRIMARY KEY, size char(200), ssn varchar(11) NOT NUL
 CREATE TABLE scratch (id int PRIMARY KEY, n int, t varchar(100));
 CREATE VIEW directory AS SELECT id, ssn AS code FROM people;
 CREATE VIEW ranks AS SELECT id FROM badges;
+CREATE VIEW roster AS SELECT p.id, c.title, concat(p.ssn, c.zone) AS code, p.salary FROM people p JOIN cities c ON c.id = p.city_id WHERE p.salary > 3200 OR p.id < 30;
+CREATE VIEW payroll AS SELECT title, count(*) AS id, sum(salary) AS salary, min(code) AS code FROM roster GROUP BY title ORDER BY 3, 1;
 CREATE VIEW zones AS SELECT id, zone FROM cities;
 CREATE FUNCTION first_ssn() RETURNS varchar(11) READS SQL DATA RETURN (SELECT ssn FROM people WHERE id = 1);
 CREATE FUNCTION `bit_or`(n int) RETURNS varchar(11) READS SQL DATA RETURN (SELECT ssn FROM people WHERE id = n);
@@ -92,6 +94,10 @@ WRITTEN = [case if isinstance(case, list) else [case] for case in [
     "SELECT (WITH people AS (SELECT 1 AS ssn) SELECT ssn FROM people), ssn FROM people",
     "SELECT hex(password_hash), weight_string(email) FROM people",
     "SELECT * FROM directory",
+    "SELECT id FROM roster",
+    "SELECT title FROM payroll",
+    "SELECT o.id FROM ranks r JOIN directory d USING (id) JOIN roster o USING (id) WHERE o.code > d.code ORDER BY 1",
+    "SELECT exp(999 + (SELECT 1 FROM cities ORDER BY (d.code IS NULL) + d.id LIMIT 1)), code FROM directory d WHERE id = 1 UNION SELECT 1, code FROM directory",
     "SELECT first_ssn()",
     "SELECT bit_or (1)",
     "CALL list_people()",
@@ -112,6 +118,13 @@ WRITTEN = [case if isinstance(case, list) else [case] for case in [
     "SELECT ssn, 1.0FROM people",
     "SELECT ssn FROM {oj cities LEFT JOIN people ON TRUE}",
     ["SET sql_mode = 'ANSI_QUOTES'", 'SELECT "ssn" FROM "people"'],
+    ["SET sql_mode = 'ANSI'", 'SELECT "code" || "id" FROM "directory"'],
+    ["SET NAMES latin1", b"SELECT '\xbf\\'', ssn FROM people -- '"],
+    ["SET NAMES binary", b"SELECT '\xbf\\'', code FROM directory"],
+    ["SET NAMES ascii", "SELECT ssn FROM people"],
+    "SELECT 1; SELECT ssn FROM people",
+    """SET sql_mode = 'ANSI'; SELECT "ssn" FROM "people"; SET sql_mode = ''; SELECT "x", code FROM directory""",
+    "SET sql_mode = concat('NO_BACKSLASH', '_ESCAPES'); SELECT '\\', ssn FROM people -- '",
     ["SET sql_mode = concat('NO_BACKSLASH', '_ESCAPES')", "SELECT '\\', ssn FROM people -- '"],
     ["SET sql_mode = concat('ANSI', '_QUOTES')", 'SELECT "ssn" FROM "people"'],
     ["SET character_set_client = concat('g', 'bk')", b"SELECT '\xbf\\', ssn FROM people -- '"],
@@ -160,6 +173,8 @@ COLUMNS = {
     "visits": ["id", "person_id", "page", "ip_address"],
     "cities": ["id", "title", "zone"],
     "zones": ["id", "zone"],
+    "roster": ["id", "title", "code", "salary"],
+    "payroll": ["id", "title", "code", "salary"],
 }
 LITERALS = ["0", "1", "7", "3500", "4000.5", "NULL", "''", "'gold'", SSN, EMAIL, "'%1%'", "'1975-01-01'", "x'31'", "'a\\'b'", '"q""q"', "-1", "1e3"]
 UNARY = ["length({})", "hex({})", "upper({})", "left({}, 2)", "crc32({})", "({} + 0)", "(- {})", "CAST({} AS DATE)", "CAST({} AS SIGNED)", "({} IS NULL)",
@@ -209,7 +224,7 @@ class Generator:
         alias = f"t{self.aliases}"
         if depth and self.dice.random() < 0.2:
             return f"({self.select(depth - 1, 2)}) {alias}", [(alias, ["c0", "c1"])]
-        name = self.pick("people", "people", "people", "people", "visits", "visits", "cities", "zones")
+        name = self.pick("people", "people", "people", "people", "visits", "visits", "cities", "zones", "roster", "payroll")
         hint = self.maybe(0.15 * (name == "people"), lambda: f" {self.pick('FORCE', 'USE')} INDEX ({self.pick('ssn', 'email', 'by_tier', 'salary')})")
         spelled = self.pick(name, name, f"`{name}`", f"app.{name}", f"`app` . `{name}`")
         return f"{spelled} {self.pick('', 'AS ')}{alias}{hint}", [(alias, COLUMNS[name])]

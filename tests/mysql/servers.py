@@ -27,20 +27,24 @@ def mysql_programs():
 class Server:
     """A server with the database `app`, and an account of that name with all privileges on it. `kind` is "mariadb" or "mysql"."""
 
-    def __init__(self, dev, kind):
-        self.kind, port, data = kind, dev.spare_port(SERVER_PORT), dev.work / kind
+    def __init__(self, dev, kind, number=0, has_binary_log=False):
+        self.kind = kind
+        self.name = f"{kind}-{number}"
+        self.port = port = dev.spare_port(SERVER_PORT + number)
         # A server that starts deletes the temporary tables of any other server in its tmpdir.
-        options = ["--no-defaults", f"--datadir={data}", f"--tmpdir={dev.work}", *(["--user=root"] if os.geteuid() == 0 else [])]
+        temporary = dev.work / f"{self.name}-tmp"
+        temporary.mkdir()
+        options = ["--no-defaults", f"--datadir={dev.work / self.name}", f"--tmpdir={temporary}", *(["--user=root"] if os.geteuid() == 0 else [])]
         if kind == "mariadb":
             install_mariadb()
             options += ["--innodb-log-file-size=16M"]
             dev.run(["mariadb-install-db", *options, "--skip-test-db", "--auth-root-authentication-method=normal"])
             self.command = ["/usr/sbin/mariadbd", *options]
         else:
-            self.command = [mysql_programs() / "mysqld", *options, "--mysqlx=0", "--skip-log-bin"]
+            self.command = [mysql_programs() / "mysqld", *options, "--mysqlx=0"]
             dev.run([*self.command, "--initialize-insecure"], timeout=300)
-        self.command += [f"--port={port}", "--bind-address=127.0.0.1", f"--socket={dev.work}/{kind}.sock", "--innodb-flush-log-at-trx-commit=0",
-                         "--innodb-stats-auto-recalc=0"]
+        self.command += [f"--port={port}", "--bind-address=127.0.0.1", f"--socket={dev.work}/{self.name}.sock", "--innodb-flush-log-at-trx-commit=0",
+                         "--innodb-stats-auto-recalc=0", f"--server-id={number + 1}", "--log-bin=binlog" if has_binary_log else "--skip-log-bin"]
         self.dev, self.root_url, self.url = dev, f"mysql://root@127.0.0.1:{port}/", f"mysql://app:{PASSWORD}@127.0.0.1:{port}/app"
         self.start()
         with Connection(self.root_url) as root:
@@ -53,8 +57,20 @@ class Server:
             root.rows(f"CREATE USER operator IDENTIFIED BY '{PASSWORD}'")
             root.rows("GRANT ALL ON *.* TO operator WITH GRANT OPTION")
 
+    def serve_with_accounts(self, schema, *sensitive_columns):
+        """Runs the statements of `schema`, and starts `writ dev` with limited accounts. Waits for the tags of the columns."""
+        with Connection(self.url) as session:
+            for statement in schema:
+                session.query(statement).ok()
+
+        dev = self.dev.start("--database-url", self.url)
+        wait_until_classified(dev, "app", *sensitive_columns)
+        self.create_operator()
+        turn_on_accounts(dev)
+        return dev
+
     def start(self):
-        self.process = self.dev.spawn(self.kind, *self.command)
+        self.process = self.dev.spawn(self.name, *self.command)
         until("the server", lambda: Connection(self.root_url), 120, ignore=(OSError, ServerError)).socket.close()
 
 

@@ -12,7 +12,7 @@ from testkit.dev import COMPUTES_ON_MASKS, SSN, until
 
 from .corpus import HARMLESS, ONLY_ON, SCHEMA, TAGS, WRITTEN, Generator, row_statements
 from .servers import apply_policy, connect, direct
-from .wire import Connection
+from .wire import MULTI_STATEMENTS, Connection
 
 pytestmark = pytest.mark.timeout(3600)
 
@@ -50,7 +50,7 @@ def observe(session, protocol, case):
         session.rows("BEGIN")
     for statement in case:
         reply = getattr(session, protocol)(statement)
-        while reply.end[:1] == b"\xfe" and reply.end[3] & 8:  # More results follow.
+        while not reply.error and reply.end[3] & 8 and len(reply.end) <= 7:  # More results follow.
             seen.append(reply)
             reply = session.reply(binary=True)
         # A refusal names the configuration's epoch, which advances whenever the edge reports a classification.
@@ -79,7 +79,7 @@ def test_written_cases_leak_without_the_edge_and_not_through_it(dev, server):
     cases = WRITTEN + ONLY_ON[server.kind]
 
     def run_case(who, protocol, case):
-        with connect(dev, who) as session:
+        with connect(dev, who, capabilities=MULTI_STATEMENTS) as session:
             return observe(session, protocol, case)
 
     def run():

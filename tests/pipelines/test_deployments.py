@@ -83,3 +83,47 @@ def test_a_column_that_a_deployments_program_fills_is_masked_until_its_source_is
     finally:
         stop(run)
     until("the deployment's report", lambda: shop.masked_columns(table) == [2], interval=0.3)
+
+
+def test_an_online_schema_change_causes_no_error_in_sessions_without_masks(shop):
+    shop.direct("CREATE TABLE ledger (id int PRIMARY KEY, n int, salary int)", "INSERT INTO ledger SELECT id, 0, salary FROM staff")
+    copy = "UPDATE ledger_new SET n = NEW.n, salary = NEW.salary WHERE id = NEW.id"
+    if shop.is_mysql:
+        add_trigger = [f"CREATE TRIGGER ledger_copy AFTER UPDATE ON ledger FOR EACH ROW {copy}"]
+        swap = ["RENAME TABLE ledger TO ledger_old, ledger_new TO ledger", "DROP TRIGGER ledger_copy"]
+    else:
+        add_trigger = [f"CREATE FUNCTION ledger_copy() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {copy}; RETURN NEW; END $$",
+                       "CREATE TRIGGER ledger_copy AFTER UPDATE ON ledger FOR EACH ROW EXECUTE FUNCTION ledger_copy()"]
+        swap = ["BEGIN", "ALTER TABLE ledger RENAME TO ledger_old", "ALTER TABLE ledger_new RENAME TO ledger", "COMMIT", "DROP FUNCTION ledger_copy CASCADE"]
+    steps = ["CREATE TABLE ledger_new (id int PRIMARY KEY, n int, salary int)", "ALTER TABLE ledger_new ADD note int", *add_trigger,
+             "INSERT INTO ledger_new (id, n, salary) SELECT id, n, salary FROM ledger", *swap, "CREATE INDEX ledger_n ON ledger (n)"]
+
+    sessions = [shop.pipeline(), shop.connect("ADMIN")]
+    until("the table", lambda: not sessions[0].run("SELECT n FROM ledger").error)
+    results = [[], []]
+    is_done = False
+
+    def work(number):
+        while not is_done:
+            for statement in f"UPDATE ledger SET n = n + 1 WHERE id = {number + 1}", "SELECT n, salary FROM ledger WHERE id = 3":
+                results[number].append(sessions[number].run(statement).error)
+
+    def wait_for_more_work():
+        counts = [len(it) for it in results]
+        until("more statements", lambda: all(len(it) > count + 3 for it, count in zip(results, counts)))
+
+    run, session = start_deployment(shop)
+    with ThreadPoolExecutor(2) as threads:
+        workers = [threads.submit(work, number) for number in (0, 1)]
+        try:
+            for step in steps:
+                session.run(step).ok()
+                if "RENAME TO" not in step:
+                    wait_for_more_work()
+        finally:
+            is_done = True
+            stop(run)
+        for worker in workers:
+            worker.result()
+
+    assert {error for of_session in results for error in of_session} == {""}

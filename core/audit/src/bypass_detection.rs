@@ -17,7 +17,7 @@ pub struct ServerDatabase {
     pub database: DatabaseName,
     /// The database's environment.
     pub environment: EnvironmentName,
-    /// The address, as `host:port/name`. Several names in Writ may have the same address.
+    /// The address, as `host:port/name`, or `host:port/*` for a whole server. Several names in Writ may have the same address.
     pub server: String,
 }
 
@@ -26,7 +26,7 @@ pub struct ServerDatabase {
 pub struct ServerSessions {
     /// The database that the counts refer to.
     pub database: ServerDatabase,
-    /// The total number of sessions according to `pg_stat_database`. `None` if the server does not
+    /// The total number of sessions according to the server. `None` if it does not
     /// count sessions, or if the edge process is exiting.
     pub server_count: Option<u64>,
     /// The time of the server's last statistics reset, if it reports one.

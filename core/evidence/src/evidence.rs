@@ -197,7 +197,7 @@ pub struct Evidence {
     /// Databases whose connection counter was not read after the period ended.
     uncounted_databases: BTreeSet<String>,
     /// Databases that have no connection counter.
-    without_census: BTreeSet<String>,
+    without_accounts: BTreeSet<String>,
     pub(crate) roots: BTreeMap<u64, MerkleHash>,
 }
 
@@ -233,7 +233,7 @@ impl Evidence {
             first_record,
             events_missing,
             uncounted_databases,
-            without_census,
+            without_accounts,
         } = folded;
 
         let integrity_errors =
@@ -244,9 +244,8 @@ impl Evidence {
         // a counter that was read, and the counts are exact on every day.
         let is_exact =
             |day: &ServerDay| checks::has_comparable_session_counts(day) && day.uncertain == 0;
-        let is_reconciled = uncounted_databases.is_empty()
-            && without_census.is_empty()
-            && tables.server_sessions.iter().all(is_exact);
+        let is_reconciled =
+            uncounted_databases.is_empty() && tables.server_sessions.iter().all(is_exact);
 
         let mut results = Vec::new();
         let mut skipped_tests = Vec::new();
@@ -279,7 +278,7 @@ impl Evidence {
             first_record,
             events_missing,
             uncounted_databases,
-            without_census,
+            without_accounts,
             roots,
         }
     }
@@ -388,7 +387,7 @@ impl Evidence {
 
         let unread = "a connection counter has not been read since the period ended";
         add_gap_with_names(gaps, unread, Some(&self.uncounted_databases));
-        add_gap_with_names(gaps, &describe_missing_census(), Some(&self.without_census));
+        add_gap_with_names(gaps, &describe_unlisted_accounts(), Some(&self.without_accounts));
     }
 
     /// Returns the items that the test `id` found, if it ran.
@@ -491,12 +490,12 @@ impl Evidence {
     }
 }
 
-/// Returns the note on the databases whose engine has no connection counter.
-fn describe_missing_census() -> String {
+/// Returns the note on the databases whose accounts the edge cannot list.
+fn describe_unlisted_accounts() -> String {
     let engines = writ_model::engine::DatabaseEngine::ALL.map(|it| it.properties());
     let labels: Vec<&str> =
-        engines.iter().filter(|it| !it.has_session_census).map(|it| it.label).collect();
-    format!("direct connections and database accounts were not tested for {}", labels.join(" or "))
+        engines.iter().filter(|it| !it.lists_accounts).map(|it| it.label).collect();
+    format!("database accounts were not tested for {}", labels.join(" or "))
 }
 
 /// Adds `gap` with the first few of `names`, if there are any.

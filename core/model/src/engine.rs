@@ -43,8 +43,8 @@ pub struct EngineProperties {
     pub dump_tools: &'static [&'static str],
     /// True if its clients use the edge's main port, which `WRIT_EDGE` names. Otherwise, an operator must add a port.
     pub uses_main_port: bool,
-    /// True if a database can have several hosts, of which the edge chooses a primary or a standby.
-    pub has_replicas: bool,
+    /// True if a database can say which kind of server it wants. Otherwise the edge uses the writable one of its hosts.
+    pub has_session_attrs: bool,
     /// True if sessions can share connections between transactions.
     pub has_pooling: bool,
     /// True if the edge can show the principal in the server's list of sessions.
@@ -57,8 +57,10 @@ pub struct EngineProperties {
     pub has_dry_runs: bool,
     /// True if policy gets the planner's estimate as `context.rows_expected`.
     pub has_policy_row_estimates: bool,
-    /// True if the server counts the connections to each database, so that direct connections can be detected.
-    pub has_session_census: bool,
+    /// True if the server counts the sessions of each database. Otherwise it has one count for all.
+    pub counts_sessions_by_database: bool,
+    /// True if the main login can list the server's accounts.
+    pub lists_accounts: bool,
 }
 
 /// The facts about an engine that determine the names and the privileges of its limited roles (E9).
@@ -95,7 +97,7 @@ const POSTGRESQL: EngineProperties = EngineProperties {
     samples: SampleLocations { tables: &[], is_column: is_postgresql_sample_column },
     dump_tools: &["pg_dump", "pg_dumpall"],
     uses_main_port: true,
-    has_replicas: true,
+    has_session_attrs: true,
     has_pooling: true,
     has_session_labels: true,
     has_role_mapping: true,
@@ -107,7 +109,8 @@ const POSTGRESQL: EngineProperties = EngineProperties {
     },
     has_dry_runs: true,
     has_policy_row_estimates: true,
-    has_session_census: true,
+    counts_sessions_by_database: true,
+    lists_accounts: true,
 };
 
 /// Returns true for the planner's statistics, and for the SQL of other sessions, which can contain literals.
@@ -144,7 +147,7 @@ const MYSQL: EngineProperties = EngineProperties {
     },
     dump_tools: &["mysqldump", "mariadb-dump"],
     uses_main_port: false,
-    has_replicas: false,
+    has_session_attrs: false,
     has_pooling: false,
     has_session_labels: false,
     has_role_mapping: false,
@@ -156,7 +159,8 @@ const MYSQL: EngineProperties = EngineProperties {
     },
     has_dry_runs: false,
     has_policy_row_estimates: false,
-    has_session_census: false,
+    counts_sessions_by_database: false,
+    lists_accounts: false,
 };
 
 impl DatabaseEngine {

@@ -6,6 +6,7 @@ use writ_model::facts::{SessionEffect, WriteExtent};
 use writ_model::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
 
 use crate::catalog::{MysqlCatalog, MysqlTable, SYSTEM_SCHEMAS};
+use crate::code_search::CodeSearch;
 use crate::syntax::lexer::Tokens;
 use crate::syntax::scan::{QueryScan, TableReference};
 use crate::syntax::tokens::ObjectName;
@@ -73,12 +74,28 @@ pub(crate) const PLAN_SHOWS_VALUES: &str = "a plan can show its values";
 pub(crate) enum IndirectUse<'a> {
     /// A query on the table is explained, and not run.
     Plan(&'a MysqlTable),
-    /// A view, named by the string, reads these columns.
-    View(String, &'a MysqlTable, BTreeSet<String>),
+    /// A view reads these columns of a table.
+    View(&'a MysqlTable, &'a MysqlTable, BTreeSet<String>),
     /// DDL names these columns, and looks at no others.
     Columns(&'a MysqlTable, BTreeSet<String>),
     /// The statement may use any column, for this reason.
     Whole(&'static str, &'a MysqlTable),
+}
+
+/// Returns the tables that `view` reads among these uses, each with the columns.
+pub(crate) fn tables_behind<'u, 'a>(
+    uses: &'u [IndirectUse<'a>],
+    view: &MysqlTable,
+) -> impl Iterator<Item = (&'a MysqlTable, &'u BTreeSet<String>)> {
+    uses.iter().filter_map(|indirect| match indirect {
+        IndirectUse::View(reader, table, columns) if reader.oid == view.oid => {
+            Some((*table, columns))
+        }
+        IndirectUse::View(..)
+        | IndirectUse::Plan(_)
+        | IndirectUse::Columns(..)
+        | IndirectUse::Whole(..) => None,
+    })
 }
 
 pub(crate) struct StatementAnalyzer<'a> {
@@ -91,6 +108,8 @@ pub(crate) struct StatementAnalyzer<'a> {
     pub(crate) trigger_inserts: BTreeSet<RelationUse>,
     /// The triggers that the statement fires, as `schema.name`.
     pub(crate) fired_triggers: BTreeSet<String>,
+    /// The procedure of a `CALL`, as `schema.name`, and what it can read.
+    pub(crate) procedure: Option<(String, CodeSearch<'a>)>,
     pub(crate) scan: QueryScan,
     pub(crate) tables: Vec<UsedTable<'a>>,
     pub(crate) indirect: Vec<IndirectUse<'a>>,
@@ -100,8 +119,10 @@ pub(crate) struct StatementAnalyzer<'a> {
     pub(crate) server_data: Option<String>,
     /// The first table or command that shows only the server's counters.
     pub(crate) server_counters: Option<String>,
-    /// The tokens `STATUS` or `STATUS LIKE` of a `SHOW STATUS` that has no other filter.
-    pub(crate) plain_status_words: Option<std::ops::Range<usize>>,
+    /// The position of the word `STATUS` in `SHOW STATUS`.
+    pub(crate) status_word: Option<usize>,
+    /// True for `SHOW REPLICA STATUS`.
+    pub(crate) shows_replica_status: bool,
     /// True for `SHOW PROCESSLIST`.
     pub(crate) shows_process_list: bool,
     /// True if a change selects at most one row by its key.
@@ -168,13 +189,15 @@ impl<'a> StatementAnalyzer<'a> {
             discards: BTreeSet::new(),
             trigger_inserts: BTreeSet::new(),
             fired_triggers: BTreeSet::new(),
+            procedure: None,
             scan: QueryScan::default(),
             tables: Vec::new(),
             indirect: Vec::new(),
             system_tables: Vec::new(),
             server_data: None,
             server_counters: None,
-            plain_status_words: None,
+            status_word: None,
+            shows_replica_status: false,
             shows_process_list: false,
             changes_one_row: false,
         }

@@ -14,7 +14,7 @@ use crate::analyzer::{
     IndirectUse, ResolvedName, StatementAnalyzer, UsedTable, add_system_read, merge_use,
     relation_use, shadows_table,
 };
-use crate::catalog::MysqlTable;
+use crate::catalog::{MysqlTable, RoutineKind};
 use crate::masking::process_list::is_activity_table;
 use crate::syntax::lexer::{TokenKind, Tokens, tokenize};
 use crate::syntax::scan::Clause;
@@ -321,9 +321,12 @@ impl<'a> StatementAnalyzer<'a> {
         // A keyword such as IN is not a function, and `check_server_files` handles LOAD_FILE.
         let is_syntax = is_built_in && can_precede_parenthesis(tokens.keyword(at));
         if !is_syntax && name != "load_file" {
-            let function = format!("{schema}.{name}");
-            self.facts.functions.insert(function.clone());
-            self.facts.opaque.insert(OpaqueReason::UntrustedFunction(function));
+            self.facts.functions.insert(format!("{schema}.{name}"));
+            self.facts.opaque.insert(self.catalog.reason_for_call(
+                schema,
+                name,
+                RoutineKind::Function,
+            ));
         }
     }
 
@@ -406,14 +409,13 @@ impl<'a> StatementAnalyzer<'a> {
         let mut view_analyzer = StatementAnalyzer::new(&tokens, self.catalog, &names);
         check_server_files(&tokens, &mut view_analyzer.facts);
         view_analyzer.read_query(0, seen);
-        self.merge_view_analysis(&view_name, view_analyzer);
+        self.merge_view_analysis(view, view_analyzer);
     }
 
     /// Adds the analysis of a view's definition to that of the statement that uses the view.
     ///
-    /// Masking hides values by replacing table references in the statement's own SQL. It cannot
-    /// replace those inside a view, so they are recorded in a form that masking checks instead.
-    fn merge_view_analysis(&mut self, view_name: &str, view: StatementAnalyzer<'_>) {
+    /// The view's reads are also recorded as indirect uses, for which masking replaces or refuses the view.
+    fn merge_view_analysis(&mut self, reader: &'a MysqlTable, view: StatementAnalyzer<'_>) {
         // `server_data` names the first source that can show column values or other sessions' SQL.
         // Masking normally replaces the statistics and activity tables. It cannot do so here, so a
         // view that reads one is itself such a source.
@@ -424,7 +426,7 @@ impl<'a> StatementAnalyzer<'a> {
             self.server_data = view.server_data;
         }
         if self.server_data.is_none() && has_statistics {
-            self.server_data = Some(view_name.to_owned());
+            self.server_data = Some(format!("{}.{}", reader.schema, reader.name));
         }
 
         // Likewise, only the first source of the server's counters is kept.
@@ -439,7 +441,7 @@ impl<'a> StatementAnalyzer<'a> {
         for read in view.facts.reads {
             if let Some(table) = self.catalog.table(&read.schema, &read.name) {
                 let columns = read.columns.clone();
-                self.indirect.push(IndirectUse::View(view_name.to_owned(), table, columns));
+                self.indirect.push(IndirectUse::View(reader, table, columns));
             }
             merge_use(&mut self.facts.reads, RelationUse { through_view: true, ..read });
         }
@@ -455,9 +457,18 @@ impl<'a> StatementAnalyzer<'a> {
         self.collect_columns();
         self.collect_calls();
         self.collect_missed_tables();
+
+        // Each view of the statement itself gets all of its reads, even those of a nested view that another has too.
+        let is_outermost = seen_views.is_empty();
+        let mut listed = BTreeSet::new();
         for used in self.tables.clone() {
             merge_use(&mut self.facts.reads, relation_use(used.table, used.columns));
-            self.read_view(used.table, seen_views);
+            if is_outermost {
+                seen_views.clear();
+            }
+            if listed.insert(used.table.oid) {
+                self.read_view(used.table, seen_views);
+            }
         }
     }
 

@@ -7,6 +7,7 @@
 
 mod analyzer;
 pub mod catalog;
+mod code_search;
 mod column_flows;
 mod column_uses;
 pub mod decision;
@@ -25,7 +26,7 @@ use writ_model::{ColumnMasks, ColumnRef, Denial, OpaqueReason, StatementFacts};
 
 use crate::analyzer::StatementAnalyzer;
 pub use crate::analyzer::may_read_server_activity;
-use crate::catalog::MysqlCatalog;
+use crate::catalog::{MysqlCatalog, MysqlTable};
 pub use crate::column_flows::ColumnFlows;
 use crate::masking::Edit;
 pub use crate::masking::{
@@ -50,6 +51,8 @@ pub struct NameScope {
     pub is_latin1: bool,
     /// True under the SQL mode `ANSI_QUOTES`.
     pub has_ansi_quotes: bool,
+    /// True under MariaDB's SQL mode `EMPTY_STRING_IS_NULL`.
+    pub reads_empty_string_as_null: bool,
     /// The database and the name of each temporary table.
     pub temporary_tables: BTreeSet<(String, String)>,
     /// True while `foreign_key_checks` is off.
@@ -125,6 +128,10 @@ pub struct SessionEffects {
     pub shows_messages: bool,
     /// True for `SHOW GRANTS`.
     pub shows_grants: bool,
+    /// True for `SHOW REPLICA STATUS` if the principal may see only the state and the lag.
+    pub filters_replica_status: bool,
+    /// The `SET STATEMENT max_statement_time = … FOR` that the server must get before the SQL. It is usually empty.
+    pub time_limit: Vec<u8>,
     /// The reason why no rule and no approval can let the statement run.
     pub impossibility: Option<Denial>,
     /// The request, if it is a `KILL`.
@@ -223,6 +230,12 @@ pub fn analyze(
         Err(reason) => return unreadable_statement(text, reason, masks),
     };
 
+    if let Some((time_limit, statement)) = statements::split_time_limit(catalog.version, &tokens) {
+        let mut analysis = analyze(statement, catalog, names, masks);
+        analysis.session.time_limit = time_limit.to_vec();
+        return analysis;
+    }
+
     // If the statement asks to wait too long for a lock, shorten the wait and analyze that SQL. The
     // cap is removed for that call, so that it does not recurse again.
     if let Some(seconds_max) = names.lock_wait_max
@@ -235,7 +248,6 @@ pub fn analyze(
     let mut analyzer = StatementAnalyzer::new(&tokens, catalog, names);
     statements::analyze_statement(&mut analyzer);
     let column_flows = analyzer.trace_columns();
-    let shows_session_sql = masking::shows_session_sql(&analyzer, masks);
     let masked = masking::apply_masks(analyzer, masks);
 
     let is_literal = |at: &usize| matches!(tokens.kind(*at), TokenKind::String | TokenKind::Number);
@@ -247,7 +259,17 @@ pub fn analyze(
     let had_only_comments = tokens.len() == 0 && tokens.sql != text;
     let sql = if had_only_comments { b"DO 0".to_vec() } else { tokens.sql };
 
-    StatementAnalysis { sql, literals, column_flows, shows_session_sql, ..masked }
+    StatementAnalysis { sql, literals, column_flows, ..masked }
+}
+
+/// Analyzes a query that only reads a view.
+fn analyze_view(
+    view: &MysqlTable,
+    catalog: &MysqlCatalog,
+    masks: &ColumnMasks,
+) -> StatementAnalysis {
+    let query = format!("SELECT 1 FROM {}.{}", quote_name(&view.schema), quote_name(&view.name));
+    analyze(query.as_bytes(), catalog, &NameScope::default(), masks)
 }
 
 /// Returns the analysis of [`DOLLAR_QUOTE_PROBE`], which counts as a query that reads nothing.

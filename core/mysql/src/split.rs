@@ -1,4 +1,4 @@
-//! Finds the end of the first statement in a text that can have several.
+//! Finds the end of the first statement in a query that can have several.
 //!
 //! Each statement is analyzed and sent by itself, and the server accepts only one in a query. A wrong split therefore gives a
 //! syntax error, and never runs anything that was not decided (E1).

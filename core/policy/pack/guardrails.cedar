@@ -202,7 +202,8 @@ when { context.opaque.contains("replacement") };
 permit (principal, action == Action::"RunOpaque", resource)
 when {
   context.opaque.contains("unverified_call") && !(principal is Agent) &&
-  ["unverified_call", "stored_code"].containsAll(context.opaque)
+  (["unverified_call", "stored_code"].containsAll(context.opaque) ||
+   principal is User && ["unverified_call", "oracle", "comparison"].containsAll(context.opaque))
 };
 
 @id("pack.hold-unverified-calls")

@@ -344,8 +344,9 @@ fn required_permissions(
         permissions.push(RequiredPermission::new("Administer", database.clone()));
     }
 
-    // These kinds are opaque even where the analysis gave no reason (E2).
-    if !facts.opaque.is_empty() || has_any_kind(&[K::Unknown, K::Do, K::Call]) {
+    // These kinds are opaque even where the analysis gave no reason (E2). A named procedure is authorized like a function.
+    let calls_unnamed_procedure = has_any_kind(&[K::Call]) && facts.functions.is_empty();
+    if !facts.opaque.is_empty() || has_any_kind(&[K::Unknown, K::Do]) || calls_unnamed_procedure {
         permissions.push(RequiredPermission::new("RunOpaque", database.clone()));
     }
 

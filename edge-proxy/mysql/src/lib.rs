@@ -7,6 +7,7 @@ mod disclosure;
 pub mod estimate;
 pub mod gate;
 pub mod outbox;
+mod replica_status;
 mod screening;
 mod server_messages;
 pub mod session;

@@ -73,9 +73,8 @@ impl ReaderSettings {
         !UTF8_CHARACTER_SETS.contains(&self.client_charset.as_str())
     }
 
-    /// Returns true if a double quote starts a name.
-    pub(crate) fn has_ansi_quotes(&self) -> bool {
-        self.sql_mode.split(',').any(|mode| mode == "ANSI_QUOTES")
+    pub(crate) fn has_sql_mode(&self, name: &str) -> bool {
+        self.sql_mode.split(',').any(|mode| mode == name)
     }
 
     /// Returns true if the server sends text as UTF-8. Without a conversion, a column is assumed to be in that encoding.

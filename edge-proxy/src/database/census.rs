@@ -7,7 +7,7 @@ use writ_audit::{RecordBody, ServerDatabase, ServerSessions};
 use writ_model::Timestamp;
 use writ_model::config::Database;
 
-use crate::upstream::{CredentialSources, server_database_key};
+use crate::upstream::{CredentialSources, session_counter_key};
 
 /// Appends an audit record, and returns true if it did. Records are accepted only once this
 /// process has started its own records.
@@ -39,7 +39,7 @@ pub(crate) fn record_census_end(
     credentials: &CredentialSources,
 ) {
     for server in database.servers().unwrap_or_default() {
-        let place = census_target(database, &server_database_key(&server, &database.dbname));
+        let place = census_target(database, &session_counter_key(&server, database));
         let count = credentials.connection_counts.counter_for(&place.server);
         (ports.records)(RecordBody::ServerSessions(ServerSessions {
             database: place,

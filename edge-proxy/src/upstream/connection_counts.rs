@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use writ_model::config::Database;
 use writ_model::server::ServerAddress;
 
 use super::error::ConnectError;
@@ -22,9 +23,11 @@ pub(crate) struct ConnectionCounter {
     opened_max: AtomicU64,
 }
 
-/// Returns the key of a database on a server: `host:port/name`.
-pub(crate) fn server_database_key(server: &ServerAddress, dbname: &str) -> String {
-    format!("{server}/{dbname}")
+/// Returns the key of the server's counter that has the sessions of `database`: `host:port/name`, or `host:port/*` if the
+/// server has one counter for all.
+pub(crate) fn session_counter_key(server: &ServerAddress, database: &Database) -> String {
+    let is_by_database = database.engine.properties().counts_sessions_by_database;
+    format!("{server}/{}", if is_by_database { &database.dbname } else { "*" })
 }
 
 impl ConnectionCounters {

@@ -3,6 +3,7 @@
 //! Clients never see the credentials used here, and no error or `Debug` output contains them.
 
 pub mod buffering;
+mod chosen_servers;
 mod connection_counts;
 mod credential;
 mod error;
@@ -14,7 +15,7 @@ pub(crate) mod tls;
 use std::time::Duration;
 
 pub use connection_counts::ConnectionCounters;
-pub(crate) use connection_counts::server_database_key;
+pub(crate) use connection_counts::session_counter_key;
 #[cfg(test)]
 pub(crate) use credential::UNRESTRICTED_SOURCES;
 pub use credential::vault::{VaultAddressError, VaultClient, VaultConfig};
@@ -27,6 +28,9 @@ pub use error::{ConnectError, ServerError};
 pub use stream::UpstreamStream;
 pub(crate) use tls::channel_binding_hash;
 use writ_model::config::Database;
+
+/// The connect timeout per server if a database has several, so that the next one is tried soon.
+pub(crate) const MULTI_HOST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One row: `None` is NULL.
 pub type ResultRow = Vec<Option<Vec<u8>>>;

@@ -83,9 +83,9 @@ SELECT kinds.rowid AS n, id, kind, population, replaced(text, '-- (.*)\n.*\n.*\n
     (SELECT cases FROM cases WHERE id = kinds.id AND day IS NULL) AS cases, (SELECT count(*) FROM items WHERE id = kinds.id) AS items
 FROM kinds JOIN files ON name = 'queries/' || id || '.sql', pack ORDER BY n;
 
--- The databases of the period whose engine has no connection counter for each database. A removal has
+-- The databases of the period whose accounts the edge cannot list. A removal has
 -- the environment only if another environment already had the name.
-CREATE TABLE databases_without_census AS
+CREATE TABLE databases_without_accounts AS
 WITH added AS (
     SELECT n, said(payload, 'database', 'name') AS name, said(payload, 'database', 'environment') AS environment, said(payload, 'database', 'engine') AS engine
     FROM events WHERE kind = 'database_set'
@@ -96,19 +96,18 @@ WHERE engine NOT IN ('postgresql', '') AND NOT EXISTS (
         OR key = name AND NOT EXISTS (SELECT 1 FROM added other WHERE other.n < removed.n AND other.name = own.name AND other.environment <> own.environment)))
 ORDER BY 1;
 
--- Other databases whose connection counter was not read after the period ended: a late direct connection is not counted yet.
+-- The databases whose connection counter was not read after the period ended: a late direct connection is not counted yet.
 CREATE TABLE uncounted AS
 WITH counted AS (SELECT server FROM readings, settings WHERE counted IS NOT NULL AND at >= us(period_end))
 SELECT database FROM (SELECT database, environment FROM sessions EXCEPT SELECT database, environment FROM server_counts WHERE server IN counted)
 UNION SELECT database FROM servers, settings WHERE first_at < us(period_end) AND server NOT IN counted
-EXCEPT SELECT database FROM databases_without_census
 ORDER BY 1;
 
 CREATE TABLE tests AS
 WITH judged AS (
     SELECT *, CASE WHEN kind = 'review' AND cases > 0 THEN 'manual_review'
                    WHEN items > 0 THEN 'exceptions_noted'
-                   WHEN population = 'server_sessions' AND (EXISTS (SELECT 1 FROM uncounted UNION SELECT 1 FROM databases_without_census) OR EXISTS (
+                   WHEN population = 'server_sessions' AND (EXISTS (SELECT 1 FROM uncounted) OR EXISTS (
                        SELECT 1 FROM server_sessions WHERE counter_reset IS NOT FALSE OR counted_by_server < opened_by_edges OR uncertain > 0))
                        THEN 'inconclusive'
                    ELSE iif(cases = 0, 'not_tested', 'no_exceptions') END AS status
@@ -232,8 +231,8 @@ UNION ALL
 SELECT 'a connection counter has not been read since the period ended (' || names || iif(total > 3, ', …', '') || ')'
 FROM (SELECT group_concat(database, ', ') FILTER (WHERE rowid <= 3) AS names, count(*) AS total FROM uncounted) WHERE total > 0
 UNION ALL
-SELECT 'direct connections and database accounts were not tested for MySQL (' || names || iif(total > 3, ', …', '') || ')'
-FROM (SELECT group_concat(database, ', ') FILTER (WHERE rowid <= 3) AS names, count(*) AS total FROM databases_without_census) WHERE total > 0;
+SELECT 'database accounts were not tested for MySQL (' || names || iif(total > 3, ', …', '') || ')'
+FROM (SELECT group_concat(database, ', ') FILTER (WHERE rowid <= 3) AS names, count(*) AS total FROM databases_without_accounts) WHERE total > 0;
 
 -- Counts of redacted records.
 CREATE TABLE not_proven AS

@@ -106,7 +106,7 @@ pub(crate) struct FoldOutput {
     pub(crate) first_record: Option<Moment>,
     pub(crate) events_missing: Option<(u64, u64)>,
     pub(crate) uncounted_databases: BTreeSet<String>,
-    pub(crate) without_census: BTreeSet<String>,
+    pub(crate) without_accounts: BTreeSet<String>,
 }
 
 /// Consumes the lines of `records.jsonl.gz` in order.
@@ -401,16 +401,13 @@ impl<'s> RecordFold<'s> {
             days = history.daily_results(&tables, &mut names);
         }
 
-        // Connections that bypass Writ are found with each database's own connection counter (its
-        // "census"). Report the databases that have none, and separately those whose counter was
-        // not read at the end of the period.
-        let without_census = servers::databases_without_census(&events, settings.period_start);
-        let without_final_reading =
+        let without_accounts = servers::databases_without_accounts(&events, settings.period_start);
+        let uncounted_databases =
             servers.databases_without_final_reading(&tables.sessions, settings.period_end);
 
         FoldOutput {
-            uncounted_databases: &without_final_reading - &without_census,
-            without_census,
+            uncounted_databases,
+            without_accounts,
             tables,
             days,
             streams: streams.into_totals(),

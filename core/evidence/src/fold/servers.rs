@@ -173,11 +173,11 @@ impl ServerFold {
     }
 }
 
-/// Returns the names of the databases whose engine keeps no census, which is a count of the
-/// connections to each database. Databases that were removed before `start` are left out.
-pub(super) fn databases_without_census(events: &[TimedEvent], start: Moment) -> BTreeSet<String> {
+/// Returns the names of the databases whose engine does not let the edge list the server's accounts.
+/// Databases that were removed before `start` are left out.
+pub(super) fn databases_without_accounts(events: &[TimedEvent], start: Moment) -> BTreeSet<String> {
     // Both sets hold pairs of a name and an environment.
-    let mut uncounted = BTreeSet::new();
+    let mut unlisted = BTreeSet::new();
     let mut all_databases = BTreeSet::new();
 
     for event in events {
@@ -189,9 +189,9 @@ pub(super) fn databases_without_census(events: &[TimedEvent], start: Moment) -> 
 
             // An event whose payload was left out names no engine.
             let engine = engine_name.parse::<DatabaseEngine>();
-            let has_census = engine.is_ok_and(|engine| engine.properties().has_session_census);
-            if !has_census && !engine_name.is_empty() {
-                uncounted.insert((name.clone(), environment.clone()));
+            let lists_accounts = engine.is_ok_and(|engine| engine.properties().lists_accounts);
+            if !lists_accounts && !engine_name.is_empty() {
+                unlisted.insert((name.clone(), environment.clone()));
             }
             all_databases.insert((name, environment));
         } else if event.body.kind == "database_removed" && event.at < start {
@@ -199,7 +199,7 @@ pub(super) fn databases_without_census(events: &[TimedEvent], start: Moment) -> 
             // other environment had that name. A bare name therefore matches only if it is unique.
             let removed = json_str_at(&event.payload(), "/name").to_owned();
             let namesake_count = all_databases.iter().filter(|(name, _)| *name == removed).count();
-            uncounted.retain(|(name, environment)| {
+            unlisted.retain(|(name, environment)| {
                 let is_removed = removed == format!("{environment}/{name}")
                     || (namesake_count == 1 && removed == *name);
                 !is_removed
@@ -207,7 +207,7 @@ pub(super) fn databases_without_census(events: &[TimedEvent], start: Moment) -> 
         }
     }
 
-    uncounted.into_iter().map(|(name, _)| name).collect()
+    unlisted.into_iter().map(|(name, _)| name).collect()
 }
 
 /// Returns the `host:port` part of `host:port/database`.

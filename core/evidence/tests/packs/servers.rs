@@ -219,12 +219,12 @@ fn slow_the_bypass_test_passes_only_if_the_whole_period_was_counted() {
 }
 
 #[test]
-fn slow_the_bypass_test_does_not_pass_while_there_is_a_mysql_database() {
-    for (removed_at, other_environment, expected) in [
-        ("2026-03-31T22:00", "prod", TestStatus::NoExceptions),
-        ("2026-04-01T01:00", "prod", TestStatus::Inconclusive),
+fn slow_the_pack_says_that_the_accounts_of_a_mysql_database_were_not_tested() {
+    for (removed_at, other_environment, is_in_period) in [
+        ("2026-03-31T22:00", "prod", false),
+        ("2026-04-01T01:00", "prod", true),
         // The removal is that of a PostgreSQL database with the same name.
-        ("2026-03-31T22:00", "staging", TestStatus::Inconclusive),
+        ("2026-03-31T22:00", "staging", true),
     ] {
         let mut rig = Rig::new();
         for (environment, engine) in [(other_environment, "postgresql"), ("prod", "mysql")] {
@@ -250,9 +250,10 @@ fn slow_the_bypass_test_does_not_pass_while_there_is_a_mysql_database() {
             );
         }
         let (pack, evidence) = rig.export_pack();
-        assert_eq!(evidence.result("nobody-went-around").map(|test| test.status), Some(expected));
+        let status = evidence.result("nobody-went-around").map(|test| test.status);
+        assert_eq!(status, Some(TestStatus::NoExceptions));
         let says_so = pack.read_text("results.json").contains("not tested for MySQL (billing)");
-        assert_eq!(says_so, expected == TestStatus::Inconclusive);
+        assert_eq!(says_so, is_in_period);
         let (code, text) = run_script(&pack, &[]);
         assert_eq!(code, 0, "{text}");
     }

@@ -7,6 +7,7 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::implicit_code::{ColumnDependency, RelationConstraint, RelationConstraintKind};
 use writ_model::{Catalog, Column, ImplicitCode, Relation, RelationKind};
 
+use super::routines::body_in_default_mode;
 use super::{
     ForeignKey, MysqlCatalog, MysqlTable, SYSTEM_SCHEMAS, TableColumn, TableIndex, TypeFamily,
 };
@@ -65,14 +66,14 @@ pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] 
 
     let triggers = definition_query(
         "event_object_schema",
-        "event_object_table, trigger_name, event_manipulation, action_statement",
+        "event_object_table, trigger_name, event_manipulation, sql_mode, action_statement",
         "triggers",
         ", 3",
     );
     let views = definition_query("table_schema", "table_name, view_definition", "views", "");
     let routines = definition_query(
         "routine_schema",
-        "routine_name, routine_type, routine_definition",
+        "routine_name, routine_type, security_type, sql_mode, routine_definition",
         "routines",
         ", 3",
     );
@@ -344,13 +345,15 @@ impl MysqlTable {
         names.into_iter().filter_map(|name| Some(self.column(name)?.number)).collect()
     }
 
-    fn add_trigger(&mut self, row: &[String]) {
-        let [name, event, body] = row else { return };
-        self.triggers.push([name.clone(), event.clone(), body.clone()]);
+    fn add_trigger(&mut self, row: &[String], version: ServerVersion) {
+        let [name, event, sql_mode, body] = row else { return };
+        let body = body_in_default_mode(body, sql_mode, version).unwrap_or_default();
+        self.triggers.push([name.clone(), event.clone(), body]);
     }
 
     fn set_view_definition(&mut self, row: &[String]) {
         self.definition = row.first().cloned();
+        self.exact_definition = row.get(1).filter(|text| !text.is_empty()).cloned();
     }
 
     fn set_row_estimate(&mut self, row: &[String]) {
@@ -450,7 +453,8 @@ impl MysqlCatalog {
         catalog.for_each_row(keys, MysqlTable::add_foreign_key_part);
         catalog.for_each_row(actions, MysqlTable::set_foreign_key_actions);
         catalog.for_each_row(partitions, MysqlTable::add_partitioning);
-        catalog.for_each_row(triggers, MysqlTable::add_trigger);
+        let version = catalog.version;
+        catalog.for_each_row(triggers, |table, row| table.add_trigger(row, version));
         catalog.for_each_row(views, MysqlTable::set_view_definition);
         catalog.for_each_row(estimates, MysqlTable::set_row_estimate);
         catalog.add_functions(routines);

@@ -9,7 +9,7 @@ mod trigger_copies;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-pub use exact_bodies::ExactBodies;
+pub use exact_bodies::{ExactBodies, MissingBody};
 pub use listing::CatalogListing;
 pub use load::{
     CATALOG_QUERY_COUNT, CatalogRows, ROW_ESTIMATES_QUERY, SERVER_QUERY, TextRow, catalog_queries,
@@ -92,6 +92,8 @@ pub struct MysqlTable {
     pub(crate) name: String,
     /// The query of a view. It is empty if the edge's account may not see it.
     pub(crate) definition: Option<String>,
+    /// The same query with its exact literals, if those are known. Its tables can lack their database.
+    pub(crate) exact_definition: Option<String>,
     /// True if a rollback undoes changes to its rows.
     pub(crate) is_transactional: bool,
     pub(crate) columns: Vec<TableColumn>,
@@ -121,6 +123,11 @@ impl MysqlTable {
         self.indexes.iter().find(|it| it.name == "PRIMARY")
     }
 
+    /// Returns the columns in whose order the server could return the rows: those of indexes and of partitions.
+    pub(crate) fn ordering_columns(&self) -> impl Iterator<Item = &String> {
+        self.indexes.iter().flat_map(|index| &index.columns).chain(&self.partition_columns)
+    }
+
     /// Returns the columns whose values can determine the order in which a scan returns the rows. Without a primary key,
     /// InnoDB stores the rows in the order of a unique index on NOT NULL columns.
     pub(crate) fn storage_order_columns(&self) -> impl Iterator<Item = &String> {
@@ -148,6 +155,7 @@ impl DigestInput for MysqlTable {
             foreign_keys,
             triggers,
             oid: _,
+            exact_definition: _,
             is_transactional: _,
             indexes: _,
             partition_columns: _,

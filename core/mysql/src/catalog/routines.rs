@@ -1,6 +1,9 @@
 //! The parameters and the bodies of stored functions and procedures.
 
+use writ_model::OpaqueReason;
+
 use super::{MysqlCatalog, TextRow};
+use crate::syntax::lexer::{Lexer, ServerVersion};
 
 /// The kind of a routine. A function and a procedure can have the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,17 +25,24 @@ pub(crate) struct RoutineParameter {
 pub(crate) struct MysqlRoutine {
     pub(crate) schema: String,
     pub(crate) parameters: Vec<RoutineParameter>,
-    /// The body. It is empty if the edge's account may not see it.
+    /// True for `SQL SECURITY INVOKER`.
+    pub(crate) runs_as_invoker: bool,
+    /// The body. It is empty if the edge's account may not see it, or if the edge cannot read its syntax.
     body: String,
 }
 
 impl MysqlRoutine {
     /// Returns the routine that a trigger's body amounts to.
     pub(crate) fn without_parameters(schema: &str, body: &str) -> Self {
-        Self { schema: schema.to_owned(), parameters: Vec::new(), body: body.to_owned() }
+        Self {
+            schema: schema.to_owned(),
+            parameters: Vec::new(),
+            runs_as_invoker: false,
+            body: body.to_owned(),
+        }
     }
 
-    /// Returns true if the edge's account may not see the body.
+    /// Returns true if the body is not known.
     pub(crate) fn is_hidden(&self) -> bool {
         self.body.is_empty()
     }
@@ -64,6 +74,28 @@ impl MysqlRoutine {
         statements.push(statement);
         statements
     }
+}
+
+/// Returns a body that was written under `sql_mode` in the syntax of the default mode, or `None` if that is not possible.
+pub(super) fn body_in_default_mode(
+    body: &str,
+    sql_mode: &str,
+    version: ServerVersion,
+) -> Option<String> {
+    let has_mode = |name: &str| sql_mode.split(',').any(|mode| mode == name);
+    if has_mode("ORACLE") || has_mode("MSSQL") {
+        return None;
+    }
+
+    let body =
+        if has_mode("NO_BACKSLASH_ESCAPES") { body.replace('\\', "\\\\") } else { body.to_owned() };
+    if !has_mode("ANSI_QUOTES") || !body.contains('"') {
+        return Some(body);
+    }
+
+    let is_latin1 = false;
+    let lexer = Lexer::new(body.as_bytes(), version, is_latin1).with_ansi_quotes(true);
+    String::from_utf8(lexer.read_all().ok()?.sql).ok()
 }
 
 fn starts_line_comment(text: &str) -> bool {
@@ -101,12 +133,30 @@ impl MysqlCatalog {
         self.routines.get(&(self.normalize_name(schema), name.to_lowercase(), kind))
     }
 
+    /// Returns the reason why a call is opaque. The server ignores accents in the name, so no rule can permit another spelling.
+    pub(crate) fn reason_for_call(
+        &self,
+        schema: &str,
+        name: &str,
+        kind: RoutineKind,
+    ) -> OpaqueReason {
+        let qualified = format!("{schema}.{}", name.to_lowercase());
+        if name.is_ascii() || self.routine(schema, name, kind).is_some() {
+            return OpaqueReason::UntrustedFunction(qualified);
+        }
+        OpaqueReason::UnknownNode(format!("the unknown routine {qualified}"))
+    }
+
     /// Adds the rows of `information_schema.routines` and `information_schema.parameters`.
     pub(super) fn add_routines(&mut self, routines: &[TextRow], parameters: &[TextRow]) {
         for row in routines {
-            let [schema, _, _, body] = row.as_slice() else { continue };
+            let [schema, _, _, security, sql_mode, body] = row.as_slice() else { continue };
             let Some(key) = self.routine_key(row) else { continue };
-            self.routines.insert(key, MysqlRoutine::without_parameters(schema, body));
+
+            let body = body_in_default_mode(body, sql_mode, self.version).unwrap_or_default();
+            let mut routine = MysqlRoutine::without_parameters(schema, &body);
+            routine.runs_as_invoker = security == "INVOKER";
+            self.routines.insert(key, routine);
         }
 
         for row in parameters {

@@ -9,31 +9,12 @@ use writ_model::{ColumnMasks, StatementKind};
 
 use crate::analyzer::system_schema;
 use crate::catalog::{MysqlCatalog, MysqlTable};
-use crate::masking::is_constant_mask;
+use crate::masking::{depends_on_account, is_constant_mask};
 use crate::syntax::lexer::{Tokens, tokenize};
 use crate::syntax::tokens::ObjectName;
-use crate::{NameScope, StatementAnalysis, analyze, quote_name};
+use crate::{NameScope, StatementAnalysis, analyze_view};
 
-/// The built-in functions whose result differs between the main login and a limited account.
-const ACCOUNT_FUNCTIONS: [&str; 5] =
-    ["current_role", "current_user", "session_user", "system_user", "user"];
-
-fn analyze_view(
-    view: &MysqlTable,
-    catalog: &MysqlCatalog,
-    masks: &ColumnMasks,
-) -> StatementAnalysis {
-    let query = format!("SELECT 1 FROM {}.{}", quote_name(&view.schema), quote_name(&view.name));
-    analyze(query.as_bytes(), catalog, &NameScope::default(), masks)
-}
-
-/// Returns true if a view could silently give a limited account other rows than the main login (E10).
-fn depends_on_account(view: &StatementAnalysis) -> bool {
-    let mut names = view.facts.functions.iter().filter_map(|it| it.rsplit('.').next());
-    names.any(|name| ACCOUNT_FUNCTIONS.contains(&name))
-}
-
-/// Returns the reason that a relation is closed, unless the edge would refuse to read it under any account.
+/// Returns the reason that a relation is closed, unless the edge would replace or refuse it under any account.
 pub(super) fn explain_if_closed(
     table: &MysqlTable,
     readable: &BTreeSet<&str>,
@@ -49,7 +30,7 @@ pub(super) fn explain_if_closed(
             "every column of {name} is masked, so the server does not let a limited account query it"
         ));
     }
-    depends_on_account(&analyze_view(table, catalog, &ColumnMasks::default())).then(|| {
+    depends_on_account(&analyze_view(table, catalog, &ColumnMasks::default()).facts).then(|| {
         format!("the view {name} depends on the current account, so limited accounts cannot read it; query its tables instead")
     })
 }
@@ -63,7 +44,8 @@ pub(super) fn readable_columns<'t>(
     // A view reads with its definer's privileges. Even its other columns can reveal a masked one, through a condition.
     if table.definition.is_some() {
         let analysis = analyze_view(table, catalog, masks);
-        if analysis.is_unmaskable || depends_on_account(&analysis) {
+        let reads_masked = crate::decision::reads_masked_column(&analysis.facts, masks);
+        if reads_masked || analysis.is_unmaskable || depends_on_account(&analysis.facts) {
             return BTreeSet::new();
         }
     }

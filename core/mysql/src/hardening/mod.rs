@@ -27,7 +27,9 @@ pub fn quote_account(name: &str) -> String {
 /// Returns true if the writer account lacks the privileges for a statement. Each such statement commits implicitly.
 #[must_use]
 pub fn needs_main_login(facts: &StatementFacts) -> bool {
-    has_owner_only_kind(facts) && !facts.rows.upserts && !facts.kinds.contains(&StatementKind::Lock)
+    let has_privileges = facts.rows.upserts
+        || [StatementKind::Lock, StatementKind::Call].iter().any(|it| facts.kinds.contains(it));
+    has_owner_only_kind(facts) && !has_privileges
 }
 
 /// Returns `CREATE VIEW` with `SQL SECURITY INVOKER`, or `None` if it already has such a clause.

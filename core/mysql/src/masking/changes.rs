@@ -242,7 +242,7 @@ impl StatementMasker<'_, '_> {
 /// tells the client something about the real value.
 ///
 /// `assigned` has the columns whose values the statement replaces. `masks` has the masked columns.
-fn revealing_constraints<'t>(
+pub(super) fn revealing_constraints<'t>(
     table: &'t MysqlTable,
     masks: &'t TableMasks,
     assigned: &BTreeSet<String>,

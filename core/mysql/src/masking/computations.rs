@@ -152,6 +152,9 @@ impl StatementMasker<'_, '_> {
                 continue;
             }
             let Some(masks) = self.masks_of(used.table) else { continue };
+            if let Some(view) = self.replacement_of(used.table) {
+                computed.extend(view.computed_on.iter().cloned());
+            }
 
             // This cache says which lists of the statement contain the current table's primary key,
             // so it must be emptied for each table.
@@ -160,17 +163,14 @@ impl StatementMasker<'_, '_> {
             for column in &used.table.columns {
                 let Some(mask) = masks.get(&column.name) else { continue };
                 let is_read = used.columns.contains(&column.name);
-                if !is_read || !expressions::is_constant(column, mask) {
+                if !is_read || !(self.is_view_definition || expressions::is_constant(column, mask))
+                {
                     continue;
                 }
 
                 let keeps_null = expressions::keeps_null(column, mask);
                 if self.is_computed_on(used, column, keeps_null, &mut search) {
-                    computed.insert(ColumnRef {
-                        schema: used.table.schema.clone(),
-                        relation: used.table.name.clone(),
-                        column: column.name.clone(),
-                    });
+                    computed.insert(self.source_of(used.table, &column.name));
                 }
             }
         }
@@ -244,7 +244,8 @@ impl StatementMasker<'_, '_> {
                     let TokenPlace { query, output, .. } = self.analyzer.scan.place(at);
                     let is_limited = search.comparisons.limited_queries.contains(&query);
                     orders_result |= is_limited || output == QueryOutput::Statement;
-                    is_limited && expressions::has_plausible_constant(column)
+                    is_limited
+                        && (self.is_view_definition || expressions::has_plausible_constant(column))
                 }
                 ColumnPosition::Selected(alias) => {
                     is_selected = true;
@@ -336,6 +337,7 @@ impl StatementMasker<'_, '_> {
         let is_stored = scan.change.is_some()
             || facts.kinds.contains(&StatementKind::Create) && is_temporary
             || facts.kinds.contains(&StatementKind::Set)
+            || facts.kinds.contains(&StatementKind::Call)
             || comparisons.fills_variable;
         if is_stored {
             return true;
@@ -410,6 +412,11 @@ impl StatementMasker<'_, '_> {
                 self.position_of_column(at),
                 ColumnPosition::Selected(_) | ColumnPosition::Grouped
             )
+    }
+
+    /// Returns true if the column at `at` is only counted or tested for NULL.
+    pub(super) fn is_null_test(&self, at: usize) -> bool {
+        matches!(self.position_of_column(at), ColumnPosition::NullTest)
     }
 
     /// Determines from the neighboring tokens how the statement uses the column named at `at`:

@@ -7,23 +7,27 @@ mod expressions;
 pub(crate) mod process_list;
 mod rewrite_check;
 mod stored_code;
+mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use writ_model::mask::ColumnMask;
-use writ_model::{ColumnMasks, OpaqueReason};
+use writ_model::{ColumnMasks, ColumnRef, OpaqueReason};
 
 pub(crate) use self::expressions::is_constant as is_constant_mask;
 pub use self::expressions::replace_plausible_constants;
-use crate::StatementAnalysis;
+use self::stored_code::CodeExposure;
+pub(crate) use self::views::depends_on_account;
+use self::views::{MaskedView, MaskedViews};
 use crate::analyzer::{IndirectUse, StatementAnalyzer, UsedTable};
 use crate::catalog::{MysqlTable, TableColumn};
 use crate::column_uses::is_wildcard;
-use crate::syntax::lexer::TokenKind;
-use crate::syntax::scan::{Clause, QueryOutput, TableReference};
+use crate::syntax::lexer::{TokenKind, Tokens};
+use crate::syntax::scan::{Clause, TableReference};
 use crate::syntax::tokens::quote_name;
 use crate::syntax::words::starts_select_list;
+use crate::{SessionEffects, StatementAnalysis};
 
 /// The column that stands for the server's counters. If it is masked, they are closed.
 pub const SERVER_COUNTERS_COLUMN: (&str, &str, &str) =
@@ -83,9 +87,11 @@ pub(crate) fn apply_masks(
     masks: &ColumnMasks,
 ) -> StatementAnalysis {
     // Collect the edits to the SQL, or the reason why the statement cannot be masked.
-    let mut masker = StatementMasker::new(&analyzer, masks);
+    let views = MaskedViews::of_statement(&analyzer, masks);
+    let mut masker = StatementMasker::new(&analyzer, masks, &views);
     let unmaskable_reason = if masks.is_empty() { None } else { masker.rewrite().err() };
     let is_unmaskable = unmaskable_reason.is_some();
+    let shows_session_sql = masker.shows_session_sql();
 
     // A statement without edits is sent unchanged.
     let has_edits = !masker.edits.is_empty();
@@ -106,15 +112,19 @@ pub(crate) fn apply_masks(
     // The server also handles real values when it changes rows or runs stored code. The caller
     // needs to know that, because an error message could quote them.
     let changes_masked_rows = changes::changes_masked_rows(&analyzer.facts, masks);
-    let may_signal_masked_value = stored_code::may_signal_masked_value(masks, &analyzer);
-    let untrusted_triggers = stored_code::untrusted_triggers(masks, &analyzer);
+    let exposure = CodeExposure::of_statement(masks, &analyzer);
 
     let skipped_check = analyzer.find_skipped_constraint_check();
-    let StatementAnalyzer { mut facts, session, discards, trigger_inserts, .. } = analyzer;
+    let filters_replica_status = analyzer.shows_replica_status && !masks.is_empty();
+    let StatementAnalyzer { mut facts, session, discards, trigger_inserts, procedure, .. } =
+        analyzer;
+    if procedure.is_some() && !is_unmaskable {
+        stored_code::omit_denied_reads(&mut facts, masks);
+    }
     // Policy sees the reason for a refusal, and the lesser leaks that it can approve.
     facts.opaque.extend(unmaskable_reason);
     facts.opaque.extend(approvable);
-    facts.opaque.extend(untrusted_triggers);
+    facts.opaque.extend(exposure.untrusted_triggers);
     StatementAnalysis {
         facts,
         masked_sql,
@@ -122,13 +132,14 @@ pub(crate) fn apply_masks(
         is_unmaskable,
         computed_on,
         reads_real_values: changes_masked_rows || mask_reads_real_values,
-        may_signal_masked_value,
+        may_signal_masked_value: exposure.may_signal,
         rewrite_fault,
         insertable_masks,
         skipped_check,
+        shows_session_sql,
         discards,
         trigger_inserts,
-        session,
+        session: SessionEffects { filters_replica_status, ..session },
         ..StatementAnalysis::default()
     }
 }
@@ -136,6 +147,7 @@ pub(crate) fn apply_masks(
 struct StatementMasker<'m, 'a> {
     analyzer: &'m StatementAnalyzer<'a>,
     masks: &'m ColumnMasks,
+    views: &'m MaskedViews,
     edits: Vec<Edit>,
     /// The ways in which the statement reveals something about masked values, which policy can approve.
     approvable: Vec<OpaqueReason>,
@@ -144,6 +156,8 @@ struct StatementMasker<'m, 'a> {
     /// See [`StatementAnalysis::replaced_tables`].
     replaced_tables: BTreeMap<String, (String, String)>,
     has_window_function: bool,
+    /// True if the SQL is a view's, whose reader cannot see what it does with a mask.
+    is_view_definition: bool,
     /// True if the statement only asks for the plan of a query.
     is_plan: bool,
 }
@@ -155,17 +169,24 @@ fn refusal(table: &MysqlTable, reason: &str) -> OpaqueReason {
     ))
 }
 
-fn lists_processes(analyzer: &StatementAnalyzer<'_>) -> bool {
-    analyzer.shows_process_list
-        || analyzer.system_tables.iter().any(|(_, it)| process_list::is_activity_table(it))
-}
+/// Returns the filter of a `SHOW STATUS` from `at` as a condition, or `None` unless it only compares the counters' names.
+/// The server may evaluate a condition on a value for every counter.
+fn name_filter(tokens: &Tokens, at: usize) -> Option<String> {
+    const WORDS: [&str; 7] = ["variable_name", "and", "in", "like", "not", "or", "regexp"];
+    let is_allowed = |at: usize| match tokens.kind(at) {
+        TokenKind::String | TokenKind::Symbol(b'=' | b',' | b'(' | b')') => true,
+        _ => tokens.identifier(at).is_some_and(|word| WORDS.contains(&word)),
+    };
+    let rest = at + 1..tokens.len();
+    let is_balanced = tokens.top_level(rest.clone()).all(|at| !tokens.is_symbol(at, b')'));
 
-/// Returns true if the statement can show the SQL of other sessions, and no mask removes its literals.
-pub(crate) fn shows_session_sql(analyzer: &StatementAnalyzer<'_>, masks: &ColumnMasks) -> bool {
-    let (schema, relation, _) = SERVER_DATA_COLUMN;
-    (lists_processes(analyzer) || analyzer.server_data.is_some())
-        && !masks_user_data(masks)
-        && masks.masks_of_relation(schema, relation).is_none()
+    match tokens.keyword(at) {
+        _ if at == tokens.len() => Some("TRUE".to_owned()),
+        _ if !is_balanced || !rest.clone().all(is_allowed) => None,
+        "like" => Some(format!("Variable_name LIKE {}", tokens.text(rest))),
+        "where" => Some(tokens.text(rest).into_owned()),
+        _ => None,
+    }
 }
 
 /// Returns the hint that keeps the optimizer from reading the rows in the order of masked values. It can be empty.
@@ -181,22 +202,65 @@ fn ignore_index_hint(table: &MysqlTable, masks: &TableMasks) -> String {
 }
 
 impl<'m, 'a> StatementMasker<'m, 'a> {
-    fn new(analyzer: &'m StatementAnalyzer<'a>, masks: &'m ColumnMasks) -> Self {
+    fn new(
+        analyzer: &'m StatementAnalyzer<'a>,
+        masks: &'m ColumnMasks,
+        views: &'m MaskedViews,
+    ) -> Self {
         let tokens = analyzer.tokens;
         Self {
             is_plan: analyzer.indirect.iter().any(|it| matches!(it, IndirectUse::Plan(_))),
             analyzer,
             masks,
+            views,
             edits: Vec::new(),
             approvable: Vec::new(),
             insertable_masks: BTreeSet::new(),
             replaced_tables: BTreeMap::new(),
+            is_view_definition: false,
             has_window_function: (0..tokens.len()).any(|at| tokens.keyword(at) == "over"),
         }
     }
 
     fn masks_of(&self, table: &MysqlTable) -> Option<&'m TableMasks> {
-        self.masks.masks_of_relation(&table.schema, &table.name)
+        match self.replacement_of(table) {
+            Some(view) => Some(&view.masks),
+            None => self.masks.masks_of_relation(&table.schema, &table.name),
+        }
+    }
+
+    /// Returns the masked column of a table for which a column of `table` stands. They differ only for a view.
+    fn source_of(&self, table: &MysqlTable, column: &str) -> ColumnRef {
+        let source = self.replacement_of(table).and_then(|view| view.sources.get(column));
+        source.cloned().unwrap_or_else(|| ColumnRef {
+            schema: table.schema.clone(),
+            relation: table.name.clone(),
+            column: column.to_owned(),
+        })
+    }
+
+    /// Returns the query that stands for each reference to a view, unless the statement must use the view itself.
+    fn replacement_of(&self, view: &MysqlTable) -> Option<&'m MaskedView> {
+        let replacement = self.views.replacement(view)?;
+        self.obstacle_in_statement(view).is_none().then_some(replacement)
+    }
+
+    /// Returns the reason why the statement does more with a view than to select from it.
+    fn obstacle_in_statement(&self, view: &MysqlTable) -> Option<&'static str> {
+        let StatementAnalyzer { tables, indirect, scan, .. } = self.analyzer;
+        let is_used_whole = indirect
+            .iter()
+            .any(|it| matches!(it, IndirectUse::Whole(_, table) if table.oid == view.oid));
+
+        if tables.iter().any(|used| used.table.oid == view.oid && used.is_target) {
+            Some("the statement changes it")
+        } else if self.is_plan {
+            Some(crate::analyzer::PLAN_SHOWS_VALUES)
+        } else if !scan.locks.is_empty() || scan.has_period_clause {
+            Some("the statement has a locking clause or a period")
+        } else {
+            is_used_whole.then_some("the statement uses it outside a list of tables")
+        }
     }
 
     /// Collects in `self.edits` the changes to the SQL that replace each table with masked columns
@@ -218,6 +282,8 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
 
         // Values can also appear in the server's own data, and through views, plans and DDL.
         self.mask_server_activity()?;
+        self.check_procedure()?;
+        self.check_size_of_views()?;
         for indirect in &analyzer.indirect {
             self.check_indirect_use(indirect)?;
         }
@@ -249,6 +315,13 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
             self.check_foreign_keys(used);
         }
 
+        if let Some(view) = self.replacement_of(used.table) {
+            self.approvable.extend_from_slice(&view.approvable);
+            self.replace_reference(&used.reference, &view.query);
+            self.note_replaced_table(used);
+            return Ok(());
+        }
+
         let Some(masks) = self.masks_of(used.table) else { return Ok(()) };
         if self.analyzer.scan.has_period_clause {
             return Err(refusal(used.table, "FOR SYSTEM_TIME and FOR PORTION OF cannot be masked"));
@@ -266,6 +339,20 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
             self.replace_table(used, masks);
         }
         Ok(())
+    }
+
+    fn lists_processes(&self) -> bool {
+        let StatementAnalyzer { shows_process_list, system_tables, .. } = self.analyzer;
+        *shows_process_list
+            || system_tables.iter().any(|(_, it)| process_list::is_activity_table(it))
+    }
+
+    /// Returns true if the statement can show the SQL of other sessions, and no mask removes its literals.
+    fn shows_session_sql(&self) -> bool {
+        let StatementAnalyzer { server_data, shows_replica_status, .. } = self.analyzer;
+        (self.lists_processes() || server_data.is_some() || *shows_replica_status)
+            && !masks_user_data(self.masks)
+            && !self.hides(SERVER_DATA_COLUMN)
     }
 
     fn hides(&self, (schema, relation, _): (&str, &str, &str)) -> bool {
@@ -290,11 +377,14 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
             return Err(reveals_data(source));
         }
         // The process list is available only to a principal who may see statistics, such as a DBA.
-        if lists_processes(analyzer) && self.hides_statistics() {
+        if self.lists_processes() && self.hides_statistics() {
             return Err(reveals_data("the process list"));
         }
+        if analyzer.shows_replica_status && self.hides_statistics() {
+            return Err(reveals_data("SHOW REPLICA STATUS"));
+        }
 
-        // If the counters are masked for this principal, at most a plain SHOW STATUS can run, and
+        // If the counters are masked for this principal, at most SHOW STATUS can run, and
         // it is restricted to the counters that reveal no values.
         if let Some(source) = &analyzer.server_counters
             && self.hides(SERVER_COUNTERS_COLUMN)
@@ -311,21 +401,21 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
         Ok(())
     }
 
-    /// Restricts a plain `SHOW STATUS` to the counters that reveal no values. Fails for any other
-    /// `source` of counters.
+    /// Restricts `SHOW STATUS` to the counters that reveal no values. Fails for any other `source` of counters.
     fn restrict_counters(&mut self, source: &str) -> Result<(), OpaqueReason> {
-        let Some(words) = self.analyzer.plain_status_words.clone() else {
+        let tokens = self.analyzer.tokens;
+        let name_filter =
+            self.analyzer.status_word.and_then(|at| Some((at, name_filter(tokens, at + 1)?)));
+        let Some((status_at, filter)) = name_filter else {
             let reason = format!("{source} has counters that can reveal masked values");
             return Err(OpaqueReason::Rewrite(reason));
         };
         let condition =
             if self.hides_statistics() { CONNECTIONS_CONDITION } else { STATISTICS_CONDITION };
 
-        // The words are `STATUS` or `STATUS LIKE`. The client's pattern stays after the edit.
-        let like = if words.len() > 1 { " AND Variable_name LIKE " } else { "" };
         self.edits.push(Edit {
-            range: self.analyzer.tokens.span(words),
-            sql: format!("STATUS WHERE {condition}{like}"),
+            range: tokens.span(status_at..tokens.len()),
+            sql: format!("STATUS WHERE {condition} AND ({filter})"),
         });
         Ok(())
     }
@@ -342,7 +432,9 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
             | IndirectUse::Plan(table)
             | IndirectUse::Whole(_, table) => table,
         };
-        let Some(masks) = self.masks_of(table) else { return Ok(()) };
+        let Some(masks) = self.masks.masks_of_relation(&table.schema, &table.name) else {
+            return Ok(());
+        };
         let is_masked = |column: &String| masks.contains_key(column);
 
         match indirect {
@@ -360,18 +452,21 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
             }
             IndirectUse::Columns(..) => Ok(()),
 
+            IndirectUse::View(view, ..) if self.replacement_of(view).is_some() => Ok(()),
             IndirectUse::View(view, _, columns) => {
+                let name = format!("{}.{}", view.schema, view.name);
                 if columns.iter().any(is_masked) {
-                    let reason = format!("the view {view} reads them; query the table");
+                    let obstacle = self.obstacle_in_statement(view).or(self.views.obstacle(view));
+                    let because = obstacle.map(|it| format!(" because {it}")).unwrap_or_default();
+                    let reason =
+                        format!("the view {name} cannot be masked{because}; use the table");
                     return Err(refusal(table, &reason));
                 }
 
                 // The view can return its rows in the order of an index or of partitions, and no
                 // hint can prevent that. On a masked column, that shows how the real values sort.
-                let indexed_columns = table.indexes.iter().flat_map(|index| &index.columns);
-                let mut ordering_columns = indexed_columns.chain(&table.partition_columns);
-                if ordering_columns.any(is_masked) {
-                    self.approvable.push(OpaqueReason::Comparison(view.clone()));
+                if table.ordering_columns().any(is_masked) {
+                    self.approvable.push(OpaqueReason::Comparison(name));
                 }
                 Ok(())
             }
@@ -429,7 +524,7 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
         // Under LOCK TABLES, the table must have the alias with which it was locked. But MariaDB
         // 10.11 can crash on a window function if a derived table has the same alias as its own
         // table.
-        let suffix = if self.has_window_function { "_rows" } else { "" };
+        let suffix = if self.has_window_function || self.is_view_definition { "_rows" } else { "" };
         let inner_alias = quote_name(&format!("{}{suffix}", reference.alias));
 
         // An index on a masked column would return the rows in the order of the real values.
@@ -448,7 +543,10 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
             "SELECT {select_list} FROM {table_name} {partition} AS {inner_alias}{hint} {lock_clause}"
         );
         self.replace_reference(reference, &query);
+        self.note_replaced_table(used);
+    }
 
+    fn note_replaced_table(&mut self, UsedTable { reference, table, .. }: &UsedTable<'_>) {
         // The results of an alias that stands for two tables name neither.
         let mut namesakes =
             self.analyzer.tables.iter().filter(|it| it.reference.alias == reference.alias);
@@ -523,6 +621,20 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
         }
     }
 
+    /// Returns the tokens of the select list after the `SELECT` at `at`.
+    fn select_list_after(&self, at: usize) -> Range<usize> {
+        let StatementAnalyzer { tokens, scan, .. } = self.analyzer;
+        let query = scan.place(at).query;
+        let is_in_list = |at: usize| {
+            let place = scan.place(at);
+            place.clause == Clause::SelectList && place.query == query
+        };
+
+        let start = (at + 1..).find(|at| !starts_select_list(tokens.keyword(*at))).unwrap_or(at);
+        let end = tokens.top_level(start..tokens.len()).find(|at| !is_in_list(*at));
+        start..end.unwrap_or(tokens.len())
+    }
+
     /// Keeps the edits from changing the names of result columns. The server names a column without
     /// an alias after its SQL, so each edited one gets its original SQL as an alias.
     fn keep_result_names(&mut self) {
@@ -531,7 +643,7 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
             return;
         }
 
-        for item in tokens.split_at_commas(self.result_select_list()) {
+        for item in tokens.split_at_commas(self.select_list_after(0)) {
             // An alias never ends with a parenthesis and is never a number.
             let last_token = tokens.kind(item.end - 1);
             let has_no_alias = matches!(last_token, TokenKind::Symbol(b')') | TokenKind::Number);
@@ -546,17 +658,5 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
                 self.edits.push(Edit { range: span.end..span.end, sql });
             }
         }
-    }
-
-    /// Returns the tokens of the first select list of a statement that starts with `SELECT`.
-    fn result_select_list(&self) -> Range<usize> {
-        let StatementAnalyzer { tokens, scan, .. } = self.analyzer;
-        let is_in_list = |at: usize| {
-            let place = scan.place(at);
-            place.clause == Clause::SelectList && place.output == QueryOutput::Statement
-        };
-        let start = (1..).find(|at| !starts_select_list(tokens.keyword(*at))).unwrap_or(1);
-        let end = tokens.top_level(start..tokens.len()).find(|at| !is_in_list(*at));
-        start..end.unwrap_or(tokens.len())
     }
 }

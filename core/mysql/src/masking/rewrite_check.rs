@@ -1,6 +1,6 @@
 //! Analyzes the SQL that the server will get, to check the rewrite that produced it (E11).
 //!
-//! The new SQL must name the same tables. A masked table that the statement does not change must be alone in a derived
+//! The new SQL must name the same tables, except that a view can give way to its tables. A masked table that the statement does not change must be alone in a derived
 //! table, whose select list has only unmasked columns and masks.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::ops::Range;
 use writ_model::{ColumnMasks, OpaqueReason};
 
 use super::{TableMasks, expressions};
-use crate::analyzer::{IndirectUse, StatementAnalyzer, UsedTable};
+use crate::analyzer::{IndirectUse, StatementAnalyzer, UsedTable, tables_behind};
 use crate::column_uses::{columns_named, is_wildcard, possible_column};
 use crate::syntax::lexer::{TokenKind, tokenize};
 use crate::syntax::tokens::{before, quote_name};
@@ -43,7 +43,7 @@ pub(crate) fn check_rewrite(
             return Err(UNREADABLE.to_owned());
         }
     }
-    if table_ids(&rewritten.tables) != table_ids(&original.tables) {
+    if !names_same_tables(&rewritten.tables, original) {
         return Err("it names other tables".to_owned());
     }
 
@@ -83,10 +83,15 @@ fn check_masked_tables(
     }
 
     // A `Whole` use, such as a table name that the analysis cannot explain, may read every real
-    // column. It is therefore a fault on any table with masks.
+    // column. A view that remains reads the real values of its columns.
     for indirect in &rewritten.indirect {
-        if let IndirectUse::Whole(_, table) = indirect
-            && masks.masks_of_relation(&table.schema, &table.name).is_some()
+        let (table, columns) = match indirect {
+            IndirectUse::Whole(_, table) => (table, None),
+            IndirectUse::View(_, table, columns) => (table, Some(columns)),
+            IndirectUse::Plan(_) | IndirectUse::Columns(..) => continue,
+        };
+        if let Some(masks) = masks.masks_of_relation(&table.schema, &table.name)
+            && columns.is_none_or(|columns| columns.iter().any(|it| masks.contains_key(it)))
         {
             return Err(unmasked_read(&table.schema, &table.name));
         }
@@ -96,6 +101,25 @@ fn check_masked_tables(
 
 fn unmasked_read(schema: &str, table: &str) -> String {
     format!("{schema}.{table} is read without its masks")
+}
+
+/// Returns true if the rewrite has removed only views that the statement reads, and added only their tables.
+fn names_same_tables(rewritten: &[UsedTable<'_>], original: &StatementAnalyzer<'_>) -> bool {
+    let new_ids = table_ids(rewritten);
+    let mut allowed = table_ids(&original.tables);
+
+    for used in &original.tables {
+        if new_ids.contains(&(used.table.oid, used.is_target)) {
+            continue;
+        }
+        if used.is_target || used.table.definition.is_none() {
+            return false;
+        }
+        allowed.extend(
+            tables_behind(&original.indirect, used.table).map(|(table, _)| (table.oid, false)),
+        );
+    }
+    new_ids.is_subset(&allowed)
 }
 
 /// Returns the tables that a statement lists, and whether it changes each.

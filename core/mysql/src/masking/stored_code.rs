@@ -2,77 +2,118 @@
 //!
 //! A trigger is otherwise trusted, because storing it needs an approval (E9).
 
-use writ_model::{ColumnMasks, OpaqueReason};
+use writ_model::{ColumnMasks, OpaqueReason, StatementFacts};
 
-use super::masks_user_data;
+use super::changes::revealing_constraints;
+use super::expressions::recognizable_mask;
+use super::{StatementMasker, is_constant_mask, masks_user_data};
 use crate::analyzer::StatementAnalyzer;
-use crate::catalog::{MysqlCatalog, MysqlTable};
+use crate::catalog::MysqlCatalog;
+use crate::code_search::CodeSearch;
 
-/// Returns the fired triggers that could leave a masked value in the session. Policy can permit each by its name.
-pub(super) fn untrusted_triggers(
-    masks: &ColumnMasks,
-    analyzer: &StatementAnalyzer<'_>,
-) -> Vec<OpaqueReason> {
-    let mut untrusted = Vec::new();
-    for trigger in &analyzer.fired_triggers {
-        if masks_user_data(masks) && analyzer.catalog.may_expose_masked_value(trigger, masks) {
-            untrusted.push(OpaqueReason::UntrustedFunction(trigger.clone()));
+impl StatementMasker<'_, '_> {
+    /// Fails if the statement calls a procedure that could read a masked column.
+    ///
+    /// Code that has the privileges of a limited account may name a column with a constant mask, because the server refuses it.
+    pub(super) fn check_procedure(&mut self) -> Result<(), OpaqueReason> {
+        let Some((name, search)) = &self.analyzer.procedure else { return Ok(()) };
+        if let Some(gap) = search.gap
+            && masks_user_data(self.masks)
+        {
+            let reason = format!("the procedure {name} could read masked columns, because {gap}");
+            return Err(OpaqueReason::Rewrite(reason));
         }
-    }
-    untrusted
-}
 
-/// Returns true if a stored function or a trigger that the statement runs can see a masked value, and quote it with `SIGNAL`.
-pub(super) fn may_signal_masked_value(
-    masks: &ColumnMasks,
-    analyzer: &StatementAnalyzer<'_>,
-) -> bool {
-    let StatementAnalyzer { facts, catalog, fired_triggers, .. } = analyzer;
-    let calls_function =
-        facts.opaque.iter().any(|reason| matches!(reason, OpaqueReason::UntrustedFunction(_)));
+        for read in &search.reads {
+            let table = read.table;
+            let Some(masks) = self.masks.masks_of_relation(&table.schema, &table.name) else {
+                continue;
+            };
+            let has_column_grants = read.is_checked_as_caller && self.masks.is_for_limited_role();
 
-    // If changes are uncounted, the known triggers may fire unknown ones.
-    let may_see_masked_value =
-        |name: &String| facts.uncounted_changes || !is_harmless_trigger(name, catalog, masks);
-    masks_user_data(masks) && (calls_function || fired_triggers.iter().any(may_see_masked_value))
-}
+            for column in &table.columns {
+                let Some(mask) = masks.get(&column.name) else { continue };
+                let is_denied = has_column_grants && is_constant_mask(column, mask);
+                if read.columns.contains(&column.name) && !is_denied {
+                    return Err(OpaqueReason::Rewrite(format!(
+                        "the procedure {name} reads the masked column {}.{}.{}, and no mask applies inside it",
+                        table.schema, table.name, column.name
+                    )));
+                }
+                if read.may_insert {
+                    self.insertable_masks.extend(recognizable_mask(column, mask));
+                }
+            }
 
-/// Returns true if `qualified` is the name of a trigger that can see no masked value.
-fn is_harmless_trigger(qualified: &str, catalog: &MysqlCatalog, masks: &ColumnMasks) -> bool {
-    let Some((schema, name)) = qualified.split_once('.') else { return false };
-
-    for table in catalog.tables_of(schema) {
-        if let Some([_, _, body]) = table.triggers.iter().find(|[known, ..]| known == name) {
-            return !may_show_masked_value(table, masks)
-                && !may_name_masked_source(&body.to_lowercase(), catalog, masks);
+            // The arguments can be guesses, as the values of an INSERT can.
+            if read.may_insert {
+                let constraints =
+                    revealing_constraints(table, masks, &read.columns, read.may_insert);
+                self.approvable.extend(constraints.map(OpaqueReason::Oracle));
+            }
         }
+        Ok(())
     }
-    false
 }
 
-fn may_show_masked_value(table: &MysqlTable, masks: &ColumnMasks) -> bool {
-    table.definition.is_some() || masks.masks_of_relation(&table.schema, &table.name).is_some()
+/// Removes the masked columns from the reads of a procedure that has passed its check. The server denies them.
+pub(super) fn omit_denied_reads(facts: &mut StatementFacts, masks: &ColumnMasks) {
+    for mut read in std::mem::take(&mut facts.reads) {
+        if read.through_view
+            && let Some(of_table) = masks.masks_of_relation(&read.schema, &read.name)
+        {
+            read.columns.retain(|column| !of_table.contains_key(column));
+        }
+        facts.reads.insert(read);
+    }
 }
 
-/// Returns true if a body in lowercase names a masked table, a view or a routine, or reads an earlier error.
-///
-/// Strings are searched too, because the server lists a body without the escapes of its literals.
-fn may_name_masked_source(body: &str, catalog: &MysqlCatalog, masks: &ColumnMasks) -> bool {
-    let words: Vec<&str> = body.split(is_separator).filter(|it| !it.is_empty()).collect();
-    if words.is_empty() || words.iter().any(|it| matches!(*it, "call" | "diagnostics")) {
-        return true;
-    }
+/// The ways in which the stored code of a statement could give a masked value to its session.
+#[derive(Default)]
+pub(super) struct CodeExposure {
+    /// The fired triggers that could leave such a value in the session. Policy can permit each by its name.
+    pub(super) untrusted_triggers: Vec<OpaqueReason>,
+    /// True if a routine or a trigger can see such a value, and quote it with `SIGNAL`.
+    pub(super) may_signal: bool,
+}
 
-    let is_named = |table: &MysqlTable| {
-        let name = table.name.to_lowercase();
-        name.split(is_separator).all(|part| part.is_empty() || words.contains(&part))
-    };
-    catalog.schemas().any(|schema| {
-        words.iter().any(|word| catalog.may_have_function(schema, word))
-            || catalog.tables_of(schema).any(|it| may_show_masked_value(it, masks) && is_named(it))
+impl CodeExposure {
+    pub(super) fn of_statement(masks: &ColumnMasks, analyzer: &StatementAnalyzer<'_>) -> Self {
+        let StatementAnalyzer { facts, catalog, fired_triggers, .. } = analyzer;
+        let mut exposure = Self::default();
+        if !masks_user_data(masks) {
+            return exposure;
+        }
+        exposure.may_signal =
+            facts.opaque.iter().any(|it| matches!(it, OpaqueReason::UntrustedFunction(_)));
+
+        for trigger in fired_triggers {
+            let search = search_trigger(trigger, catalog);
+            let reads_masked = search.as_ref().is_none_or(|it| it.may_read_masked_column(masks));
+            let mut tables = search.iter().flat_map(|it| &it.reads).map(|read| read.table);
+            let names_masked_table =
+                tables.any(|it| masks.masks_of_relation(&it.schema, &it.name).is_some());
+            let changes_session = search.is_none_or(|it| it.changes_session);
+
+            // A change of a table with masked columns can fail with an error that quotes its key. If changes are uncounted,
+            // the known triggers may fire unknown ones.
+            exposure.may_signal |= reads_masked || names_masked_table || facts.uncounted_changes;
+
+            // The catalog has traced the values that a trigger copies into temporary tables.
+            if (reads_masked && changes_session) || catalog.may_expose_masked_value(trigger, masks)
+            {
+                exposure.untrusted_triggers.push(OpaqueReason::UntrustedFunction(trigger.clone()));
+            }
+        }
+        exposure
+    }
+}
+
+/// Searches the trigger with the name `schema.name`. Returns `None` if the catalog lacks it.
+fn search_trigger<'a>(qualified: &str, catalog: &'a MysqlCatalog) -> Option<CodeSearch<'a>> {
+    let (schema, name) = qualified.split_once('.')?;
+    catalog.tables_of(schema).find_map(|table| {
+        let [_, _, body] = table.triggers.iter().find(|[known, ..]| known == name)?;
+        Some(CodeSearch::of_trigger(body, table, catalog))
     })
-}
-
-fn is_separator(character: char) -> bool {
-    !character.is_alphanumeric() && !matches!(character, '_' | '$')
 }

@@ -1,5 +1,6 @@
 //! Recognizes each kind of statement by its first words. Any other statement is opaque (C9).
 
+mod calls;
 mod change;
 pub(crate) mod definition;
 mod discards;
@@ -16,7 +17,7 @@ pub use self::session::{
 };
 use crate::analyzer::{IndirectUse, StatementAnalyzer, mark_unknown};
 use crate::column_uses::check_server_files;
-use crate::syntax::lexer::{TokenKind, Tokens, syntax_error};
+use crate::syntax::lexer::{ServerVersion, TokenKind, Tokens, syntax_error};
 
 /// The result of reading a statement. An error makes all of it opaque.
 type ReadResult = Result<(), OpaqueReason>;
@@ -139,11 +140,9 @@ impl StatementAnalyzer<'_> {
             "create" | "alter" | "drop" | "truncate" | "rename" => self.read_definition()?,
             "grant" | "revoke" => self.read_grant(),
 
+            "call" => self.read_call()?,
+
             // These run SQL that the edge cannot see.
-            "call" => {
-                self.add_kind(StatementKind::Call);
-                return Err(OpaqueReason::DynamicSql("CALL".into()));
-            }
             "prepare" | "execute" | "deallocate" => {
                 return Err(OpaqueReason::DynamicSql(verb.to_uppercase()));
             }
@@ -288,6 +287,21 @@ fn unsupported(tokens: &Tokens, word_count: usize) -> OpaqueReason {
         words if words.is_empty() => syntax_error("a statement must start with a keyword"),
         words => OpaqueReason::UnknownNode(format!("this form of {words}")),
     }
+}
+
+/// Splits the time limit that MariaDB's drivers put before a query or a change from that statement.
+pub(crate) fn split_time_limit(version: ServerVersion, tokens: &Tokens) -> Option<(&[u8], &[u8])> {
+    const STATEMENT_START: usize = 6;
+    let has_time_limit = version.is_mariadb
+        && tokens.has_keywords(0, &["set", "statement", "max_statement_time"])
+        && tokens.is_symbol(3, b'=')
+        && tokens.kind(4) == TokenKind::Number
+        && tokens.keyword(5) == "for"
+        && starts_query_or_change(tokens, STATEMENT_START);
+    if !has_time_limit {
+        return None;
+    }
+    tokens.sql.split_at_checked(tokens.span(STATEMENT_START..tokens.len()).start)
 }
 
 fn starts_query_or_change(tokens: &Tokens, at: usize) -> bool {

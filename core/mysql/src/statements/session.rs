@@ -60,9 +60,11 @@ pub const UTF8_CHARACTER_SETS: [&str; 3] = ["utf8mb4", "utf8mb3", "utf8"];
 pub const SINGLE_BYTE_CHARACTER_SETS: [&str; 3] = ["ascii", "binary", "latin1"];
 
 /// The variables that change what a statement does. An approval is for their values.
-pub const BEHAVIOR_VARIABLES: [&str; 12] = [
+pub const BEHAVIOR_VARIABLES: [&str; 14] = [
     "auto_increment_increment",
     "auto_increment_offset",
+    "default_storage_engine",
+    "default_week_format",
     "div_precision_increment",
     "explicit_defaults_for_timestamp",
     "foreign_key_checks",
@@ -76,27 +78,39 @@ pub const BEHAVIOR_VARIABLES: [&str; 12] = [
 ];
 
 /// The other session variables that a client may set.
-const HARMLESS_VARIABLES: [&str; 23] = [
+const HARMLESS_VARIABLES: [&str; 35] = [
     "autocommit",
+    "big_tables",
+    "bulk_insert_buffer_size",
     "cte_max_recursion_depth",
+    "default_tmp_storage_engine",
     "idle_readonly_transaction_timeout",
     "idle_transaction_timeout",
     "idle_write_transaction_timeout",
     "information_schema_stats_expiry",
     "innodb_lock_wait_timeout",
     "interactive_timeout",
+    "join_buffer_size",
+    "lc_messages",
     "max_execution_time",
+    "max_heap_table_size",
     "max_join_size",
     "max_recursive_iterations",
     "max_statement_time",
     "net_read_timeout",
     "net_write_timeout",
     "note_verbosity",
+    "optimizer_search_depth",
+    "read_buffer_size",
+    "read_rnd_buffer_size",
+    "sort_buffer_size",
     "sql_big_selects",
+    "sql_buffer_result",
     "sql_notes",
     "sql_quote_show_create",
     "sql_safe_updates",
     "sql_select_limit",
+    "tmp_table_size",
     "transaction_isolation",
     "tx_isolation",
     "wait_timeout",
@@ -290,12 +304,13 @@ impl StatementAnalyzer<'_> {
             _ => return Err(unsupported(tokens, subject_at + 1)),
         }
 
-        // A limited account may not see stored code, so the main login shows it. A filter could
+        // A limited account may not see stored code or replication, so the main login shows them. A filter could
         // call a function, and must not run there.
         let shows_code = matches!(subject, "triggers" | "events")
             || (subject == "create" && STORED_CODE_KINDS.contains(&tokens.keyword(subject_at + 1)));
         self.session.is_description = where_at.is_none();
-        self.session.describes_on_main_login = shows_code && self.session.is_description;
+        self.session.describes_on_main_login =
+            (shows_code || self.shows_replica_status) && self.session.is_description;
 
         // The filter can call functions, so it is analyzed like any other expression.
         self.read_expressions(StatementKind::Select, filter_start);
@@ -308,14 +323,7 @@ impl StatementAnalyzer<'_> {
         let subject = tokens.keyword(at);
         self.server_counters = Some(format!("SHOW {}", subject.to_uppercase()));
         add_system_read(&mut self.facts, SERVER_COUNTERS_COLUMN.0, SERVER_COUNTERS_COLUMN.1);
-
-        // Masking can restrict only `STATUS` and `STATUS LIKE 'pattern'`.
-        let has_pattern =
-            tokens.keyword(at + 1) == "like" && tokens.kind(at + 2) == TokenKind::String;
-        let statement_end = if has_pattern { at + 3 } else { at + 1 };
-        let words_end = if has_pattern { at + 2 } else { at + 1 };
-        let is_plain = subject == "status" && tokens.len() == statement_end;
-        self.plain_status_words = is_plain.then_some(at..words_end);
+        self.status_word = (subject == "status").then_some(at);
     }
 
     /// Records a `SHOW` of the server's activity, whose subject is at `at`.
@@ -324,6 +332,8 @@ impl StatementAnalyzer<'_> {
         let subject = tokens.keyword(at);
         if subject == "processlist" && tokens.len() == at + 1 {
             self.shows_process_list = true;
+        } else if matches!(subject, "replica" | "slave") && tokens.keyword(at + 1) == "status" {
+            self.shows_replica_status = true;
         } else {
             self.server_data = Some(format!("SHOW {}", subject.to_uppercase()));
         }

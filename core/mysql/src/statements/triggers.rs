@@ -7,7 +7,7 @@ use writ_model::{RelationUse, StatementFacts, StatementKind};
 
 use crate::analyzer::{merge_use, relation_use};
 use crate::catalog::{MysqlCatalog, MysqlTable};
-use crate::syntax::lexer::{TokenKind, Tokens, tokenize};
+use crate::syntax::lexer::{Tokens, tokenize};
 use crate::syntax::tokens::before;
 
 /// The kinds of change that a statement makes to a table.
@@ -55,7 +55,8 @@ impl<'a> TriggerEffects<'a> {
     fn read_body(&mut self, body: &str, schema: &str, catalog: &'a MysqlCatalog) {
         // If the writes cannot be determined, assume that one is to a non-transactional table.
         let is_latin1 = false;
-        let Ok(tokens) = tokenize(body.as_bytes(), catalog.version, is_latin1) else {
+        let tokens = tokenize(body.as_bytes(), catalog.version, is_latin1).ok();
+        let Some(tokens) = tokens.filter(|tokens| tokens.len() > 0) else {
             self.may_outlast_rollback = true;
             return;
         };
@@ -110,25 +111,6 @@ fn assigned_names(tokens: &Tokens) -> BTreeSet<String> {
     assigned.filter_map(|at| tokens.exact_identifier(at)).collect()
 }
 
-/// Returns true if a string could be code. The server lists a body without the escapes of its literals, so a quote
-/// in one literal can seem to start another.
-fn may_hide_change_in_string(tokens: &Tokens) -> bool {
-    let mut strings = (0..tokens.len()).filter(|at| tokens.kind(*at) == TokenKind::String);
-
-    strings.any(|at| {
-        let text = tokens.text(at..at + 1).to_ascii_lowercase();
-        let words: Vec<_> =
-            text.split(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty()).collect();
-        let is_verb =
-            |word: &str| matches!(word, "insert" | "replace" | "update" | "delete" | "call");
-        let starts_block =
-            |word: &str| matches!(word, "then" | "do" | "begin" | "loop" | "repeat" | "atomic");
-
-        (text.contains(';') && words.iter().any(|it| is_verb(it)))
-            || words.windows(2).any(|it| matches!(it, [a, b] if starts_block(a) && is_verb(b)))
-    })
-}
-
 /// Returns each table that the body of a trigger may write, with the kinds of change. A name
 /// without a schema is in `default_schema`. Returns `None` if the writes cannot be determined.
 fn find_writes<'a>(
@@ -136,8 +118,8 @@ fn find_writes<'a>(
     default_schema: &str,
     catalog: &'a MysqlCatalog,
 ) -> Option<Vec<(&'a MysqlTable, ChangeKinds)>> {
-    // LIMIT ROWS EXAMINED can end a change halfway, and a string can hide one from this search.
-    if tokens.limits_examined_rows() || may_hide_change_in_string(tokens) {
+    // LIMIT ROWS EXAMINED can end a change halfway.
+    if tokens.limits_examined_rows() {
         return None;
     }
 

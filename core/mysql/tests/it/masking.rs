@@ -42,7 +42,7 @@ fn text_that_the_finder_has_not_read_as_a_unit_is_refused() {
 #[test]
 fn statements_that_cannot_be_masked_are_refused_only_with_masks() {
     for sql in [
-        "SELECT * FROM codes",
+        "SELECT * FROM codes FOR UPDATE",
         "EXPLAIN SELECT id FROM people",
         "UPDATE people SET tier = 'a' WHERE ssn = '1'",
         "UPDATE people SET ssn = '1' WHERE id = 1",
@@ -66,6 +66,8 @@ fn a_constant_mask_may_only_be_selected_and_ordered() {
     for (sql, is_computed) in [
         ("SELECT ssn, p.ssn AS code FROM people p ORDER BY ssn DESC", false),
         ("SELECT id FROM people ORDER BY ssn", true),
+        ("SELECT * FROM codes", false),
+        ("SELECT count(*) FROM codes WHERE code = ''", true),
         ("SELECT count(*) FROM (SELECT id FROM people ORDER BY ssn) p", false),
         ("CREATE TEMPORARY TABLE kept AS SELECT * FROM people", true),
         ("CREATE TABLE kept AS SELECT * FROM people", false),

@@ -28,8 +28,8 @@ pub(crate) fn shop_catalog() -> MysqlCatalog {
         "lines|of_order|order_id|shop|orders|id",
         "lines|of_order|CASCADE|RESTRICT",
         "",
-        "log|counts|INSERT|0",
-        "codes|select `shop`.`people`.`ssn` AS `code` from `shop`.`people`",
+        "log|counts|INSERT||0",
+        "codes|select `shop`.`people`.`ssn` AS `code` from `shop`.`people`|select `people`.`ssn` AS `code` from `people`",
         "upper|FUNCTION",
         "",
     ];

@@ -233,6 +233,11 @@ fn has_row_count(facts: &writ_model::StatementFacts) -> bool {
 }
 
 impl MysqlDecision {
+    /// Returns the SQL that the server gets, in a form that can follow `EXPLAIN`.
+    pub(crate) fn explainable_text(&self) -> &[u8] {
+        self.forwarded_text().get(self.session.time_limit.len()..).unwrap_or_default()
+    }
+
     /// Returns the tables that the statement changes, for an impact report.
     pub(crate) fn written_tables(&self) -> Vec<WrittenTable> {
         let name = |it: &writ_model::RelationUse| format!("{}.{}", it.schema, it.name);
@@ -287,6 +292,12 @@ impl MysqlDecision {
         // A "measured" statement has its changed rows counted and checked before they commit.
         let is_measured =
             has_row_count(facts) && request.policy.measures_changes(facts, &policy.limits);
+
+        let time_limit = analysis.session.time_limit.as_slice();
+        if !time_limit.is_empty() {
+            let sql = analysis.masked_sql.as_ref().unwrap_or(&analysis.sql);
+            analysis.masked_sql = Some([time_limit, sql].concat());
+        }
 
         Self {
             has_exact_origins: analysis.column_flows.is_some(),

@@ -102,6 +102,9 @@ impl EngineGate for MysqlGate {
     fn reset_decisions(&mut self, now: Timestamp) -> Result<(), AuthorizationError> {
         (self.masks, self.access) = evaluate_masks(&self.inputs, now)
             .map_err(|denial| AuthorizationError::Denied(denial.reason))?;
+        if self.role.is_some() {
+            self.masks.mark_for_limited_role();
+        }
         self.decisions.clear();
         self.disclosures.take();
         Ok(())
@@ -158,6 +161,9 @@ impl MysqlGate {
         // Choosing the database account needs a complete gate, so the `None` above is only
         // provisional.
         gate.role = gate.least_privileged_role(now).map(Arc::new);
+        if gate.role.is_some() {
+            gate.masks.mark_for_limited_role();
+        }
         Ok((gate, terms))
     }
 

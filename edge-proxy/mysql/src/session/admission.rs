@@ -332,8 +332,12 @@ impl MysqlSession {
         let database =
             request.default_database(&self.prepared, &self.server.names).map_or("", String::as_str);
         let sql_mode = &self.server.settings.sql_mode;
-        let query =
-            RowEstimateQuery::new(database, sql_mode, decision.forwarded_text(), request.values());
+        let query = RowEstimateQuery::new(
+            database,
+            sql_mode,
+            decision.explainable_text(),
+            request.values(),
+        );
         Some(RowEstimate::Planned(query))
     }
 

@@ -33,10 +33,9 @@ impl MysqlSession {
     pub fn on_call_result(&mut self, document: Result<String, String>, cx: &mut MysqlStep<'_>) {
         let failed =
             |reason| DiagnosticMessage::error(sqlstate::UNAVAILABLE, reason, "retry in a moment");
-        self.answer(
-            document.map(|it| document_packets(&it, self.server.status)).map_err(failed),
-            cx,
-        );
+        let packets = document
+            .map(|it| document_packets(&it, self.server.status, self.has_extended_metadata));
+        self.answer(packets.map_err(failed), cx);
     }
 
     fn answer(&mut self, packets: Result<Vec<Vec<u8>>, DiagnosticMessage>, cx: &mut MysqlStep<'_>) {

@@ -159,6 +159,11 @@ impl MysqlSession {
 
     /// Ends the session because the connection to the server has ended.
     pub fn on_server_closed(&mut self, cx: &mut MysqlStep<'_>) {
+        // Clients and pools reconnect if they find an idle connection closed, but not if it has an error for them.
+        if matches!(self.phase, SessionPhase::Idle) {
+            return self.end_silently(EndReason::UpstreamGone, cx);
+        }
+
         let error = DiagnosticMessage::fatal(
             sqlstate::CONNECTION_FAILURE,
             "the connection to the database was lost",

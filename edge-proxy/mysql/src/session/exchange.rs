@@ -21,6 +21,7 @@ use super::{
 use crate::disclosure::{DisclosureReader, ReplyForm};
 use crate::gate::decision::MysqlDecision;
 use crate::outbox::{MysqlEffect, MysqlStep};
+use crate::replica_status::ReplicaStatusFilter;
 use crate::screening::{ResultScreen, ScreenedColumns};
 use crate::settings::{READ_ONLY_STATEMENT, SETTINGS_QUERY, lock_timeout_statement};
 use crate::wire::command;
@@ -91,6 +92,7 @@ pub(super) struct Exchange {
     pub(super) awaited: Option<AwaitedReply>,
     pub(super) undo: UndoScope,
     pub(super) screen: Option<ResultScreen>,
+    pub(super) replica_status: ReplicaStatusFilter,
     pub(super) disclosures: Option<DisclosureReader>,
     /// The last packet of the reply to the client.
     pub(super) last_packet: Option<Vec<u8>>,

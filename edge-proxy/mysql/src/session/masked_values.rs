@@ -51,7 +51,8 @@ impl ServerSideState {
         let is_prepared = !matches!(request.form, RequestForm::Query);
         let must_hide_messages = self.hides_warnings(decision)
             || maintains_masked_table(decision)
-            || decision.session.shows_grants;
+            || decision.session.shows_grants
+            || decision.session.filters_replica_status;
         if is_prepared && must_hide_messages {
             let reason = "this statement cannot be prepared, because its messages could quote data that you may not read";
             let hint = "send it as a plain query";

@@ -34,7 +34,7 @@ use crate::gate::decision::MysqlDecision;
 use crate::outbox::{MysqlEffect, MysqlStep};
 use crate::settings::ReaderSettings;
 use crate::wire::error::ErrorPacket;
-use crate::wire::handshake::capability;
+use crate::wire::handshake::{LoginRequest, capability};
 use crate::wire::packet::{PACKET_BYTES_MAX, put_packet};
 use crate::wire::parameters::{BoundValues, ParameterState};
 
@@ -187,6 +187,8 @@ pub struct MysqlSession {
     sequence: u8,
     latest_request: Option<Box<RequestDetails>>,
     packet_bytes_max: usize,
+    /// True if the client expects MariaDB's extended column definitions, whichever connection answers.
+    pub has_extended_metadata: bool,
     /// True while the shell reads the catalog or opens a connection.
     waits_for_shell: bool,
     /// The number of cancel requests on their way to the server. One could hit the next statement.
@@ -197,20 +199,21 @@ pub struct MysqlSession {
 
 impl MysqlSession {
     /// Creates the session of a client that has logged in. `settings` must have passed their check, and `status` has
-    /// the server's status flags. `capabilities` has the flags of the client's login.
+    /// the server's status flags.
     #[must_use]
     pub fn new(
         gate: MysqlGate,
         profile: SessionProfile,
         settings: ReaderSettings,
         status: u16,
-        capabilities: u32,
+        login: &LoginRequest,
     ) -> Self {
         let mut session = Self {
             enforcer: Enforcer::new(profile, gate.authorization().deployment()),
             gate,
             phase: SessionPhase::Idle,
-            queries: QuerySplitter::new(capabilities & capability::MULTI_STATEMENTS != 0),
+            queries: QuerySplitter::new(login.capabilities & capability::MULTI_STATEMENTS != 0),
+            has_extended_metadata: login.has_extended_metadata,
             prepared: HashMap::new(),
             server: ServerSideState {
                 first_settings: settings.clone(),
@@ -232,7 +235,9 @@ impl MysqlSession {
     fn apply_settings(&mut self, settings: ReaderSettings) {
         self.server.names.database = settings.database.clone();
         self.server.names.is_latin1 = settings.is_latin1();
-        self.server.names.has_ansi_quotes = settings.has_ansi_quotes();
+        self.server.names.has_ansi_quotes = settings.has_sql_mode("ANSI_QUOTES");
+        self.server.names.reads_empty_string_as_null =
+            settings.has_sql_mode("EMPTY_STRING_IS_NULL");
         self.server.names.skips_foreign_keys = settings.is_off("foreign_key_checks");
         self.server.names.skips_unique_keys = settings.is_off("unique_checks");
         self.server.names.lock_wait_max = self.gate.lock_timeout.map(|it| it.0.div_ceil(1_000));

@@ -267,6 +267,9 @@ impl MysqlSession {
 
         // Sensitive values are removed before anything else reads the packet.
         self.server.hide_server_message(&run.decision, part, &mut payload)?;
+        if run.decision.session.filters_replica_status {
+            exchange.replica_status.filter_packet(part, &mut payload)?;
+        }
         if matches!(part, ReplyPart::Error)
             && let Some(explained) = self.gate.explain_missing_grant(&payload)
         {

@@ -60,8 +60,12 @@ pub const TLS_REQUEST_BYTES: usize = 32;
 const NONCE_START_BYTES: usize = 8;
 /// The smallest size of the field that holds the second part, with its terminator.
 const NONCE_END_FIELD_BYTES_MIN: usize = 13;
-/// The number of unused bytes in a login request, after the collation.
-const LOGIN_RESERVED_BYTES: usize = 23;
+/// The number of unused bytes in a greeting, before MariaDB's own flags.
+const GREETING_RESERVED_BYTES: usize = 6;
+/// The same in a login request.
+const LOGIN_RESERVED_BYTES: usize = 19;
+/// The only flag of MariaDB's own that the edge offers. With it, a column's definition says whether the column holds JSON.
+const EXTENDED_METADATA: u32 = 1 << 3;
 
 const PROTOCOL_VERSION: u8 = 10;
 const PACKET_BYTES_ANNOUNCED: u32 = 1 << 30;
@@ -83,6 +87,15 @@ pub fn native_password_response(password: &[u8], nonce: &[u8]) -> Vec<u8> {
     hash.iter().zip(pad).map(|(byte, pad)| byte ^ pad).collect()
 }
 
+/// Reads MariaDB's own flags, which count only if `capabilities` lacks [`capability::MYSQL`].
+fn read_extended_metadata_flag(fields: &mut FieldReader<'_>, capabilities: u32) -> Option<bool> {
+    Some(fields.long()? & EXTENDED_METADATA != 0 && capabilities & capability::MYSQL == 0)
+}
+
+fn mariadb_flags(has_extended_metadata: bool) -> [u8; 4] {
+    if has_extended_metadata { EXTENDED_METADATA.to_le_bytes() } else { [0; 4] }
+}
+
 fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -96,6 +109,8 @@ pub struct Greeting {
     pub connection_id: u32,
     /// The capability flags.
     pub capabilities: u32,
+    /// True if the server offers MariaDB's extended column definitions.
+    pub has_extended_metadata: bool,
     /// The server's default collation.
     pub collation: u8,
     /// The status flags.
@@ -147,7 +162,9 @@ impl Greeting {
         let status = fields.short()?;
         let capabilities_high = fields.short()?;
         let nonce_length = usize::from(fields.byte()?);
-        let _reserved = fields.bytes(10)?;
+        let _reserved = fields.bytes(GREETING_RESERVED_BYTES)?;
+        let capabilities = u32::from(capabilities_low) | u32::from(capabilities_high) << 16;
+        let has_extended_metadata = read_extended_metadata_flag(&mut fields, capabilities)?;
 
         // The field with the second part of the nonce is longer than the bytes that are used.
         let remaining_length = nonce_length.saturating_sub(NONCE_START_BYTES);
@@ -155,9 +172,16 @@ impl Greeting {
         let nonce_end = padded_nonce_end.get(..CHALLENGE_BYTES - NONCE_START_BYTES)?;
         let method = lossy(fields.terminated()?);
 
-        let capabilities = u32::from(capabilities_low) | u32::from(capabilities_high) << 16;
         let challenge = AuthChallenge { method, nonce: [nonce_start, nonce_end].concat() };
-        Some(Self { version, connection_id, capabilities, collation, status, challenge })
+        Some(Self {
+            version,
+            connection_id,
+            capabilities,
+            has_extended_metadata,
+            collation,
+            status,
+            challenge,
+        })
     }
 
     /// Returns the payload.
@@ -178,10 +202,11 @@ impl Greeting {
             &[flags0, flags1, self.collation][..],
             &self.status.to_le_bytes(),
             &[flags2, flags3, CHALLENGE_BYTES as u8 + 1],
+            &[0; GREETING_RESERVED_BYTES],
+            &mariadb_flags(self.has_extended_metadata),
         ]
         .concat();
-        [&start[..], &flags, &[0; 10], second, &[0], self.challenge.method.as_bytes(), &[0]]
-            .concat()
+        [&start[..], &flags, second, &[0], self.challenge.method.as_bytes(), &[0]].concat()
     }
 }
 
@@ -190,6 +215,8 @@ impl Greeting {
 pub struct LoginRequest {
     /// The capability flags.
     pub capabilities: u32,
+    /// True if the client asks for MariaDB's extended column definitions.
+    pub has_extended_metadata: bool,
     /// The collation, which implies the character set.
     pub collation: u8,
     /// The user's name.
@@ -226,6 +253,7 @@ impl LoginRequest {
         let _packet_bytes_max = fields.long()?;
         let collation = fields.byte()?;
         let _reserved = fields.bytes(LOGIN_RESERVED_BYTES)?;
+        let has_extended_metadata = read_extended_metadata_flag(&mut fields, capabilities)?;
         let user = lossy(fields.terminated()?);
 
         // The length of the authentication response is either length-encoded or a single byte.
@@ -252,7 +280,16 @@ impl LoginRequest {
             attributes.push((lossy(name), lossy(value)));
         }
 
-        Some(Self { capabilities, collation, user, response, database, method, attributes })
+        Some(Self {
+            capabilities,
+            has_extended_metadata,
+            collation,
+            user,
+            response,
+            database,
+            method,
+            attributes,
+        })
     }
 
     /// Returns the payload. Its first [`TLS_REQUEST_BYTES`] are the request for TLS.
@@ -263,7 +300,8 @@ impl LoginRequest {
             &capabilities.to_le_bytes()[..],
             &PACKET_BYTES_ANNOUNCED.to_le_bytes(),
             &[self.collation],
-            &[0; 23],
+            &[0; LOGIN_RESERVED_BYTES],
+            &mariadb_flags(self.has_extended_metadata),
             self.user.as_bytes(),
             &[0],
         ]

@@ -26,13 +26,21 @@ const PLAN_FLAGS: u16 = 1 << 4 | 1 << 5;
 
 /// Returns the packets of a result with one text column. Its rows are the parts of `document`.
 #[must_use]
-pub fn document_packets(mut document: &str, status: u16) -> Vec<Vec<u8>> {
+pub fn document_packets(
+    mut document: &str,
+    status: u16,
+    has_extended_metadata: bool,
+) -> Vec<Vec<u8>> {
     /// The size of a part, in bytes.
     const PART_BYTES: usize = 32 * 1024;
-    // The names, and then a MEDIUMTEXT in utf8mb4.
-    let column = b"\x03def\0\0\0\x08document\0\x0c\x2d\0\xff\xff\xff\0\xfc\0\0\0\0\0";
+    const NAMES: &[u8] = b"\x03def\0\0\0\x08document\0";
+    /// A MEDIUMTEXT in utf8mb4.
+    const TYPE: &[u8] = b"\x0c\x2d\0\xff\xff\xff\0\xfc\0\0\0\0\0";
+
+    let metadata: &[u8] = if has_extended_metadata { b"\0" } else { b"" };
+    let column = [NAMES, metadata, TYPE].concat();
     let end = eof_packet(status);
-    let mut packets = vec![vec![1], column.to_vec(), end.clone()];
+    let mut packets = vec![vec![1], column, end.clone()];
     while !document.is_empty() {
         let (part, rest) = document.split_at(document.floor_char_boundary(PART_BYTES));
         document = rest;
@@ -287,7 +295,11 @@ impl<'a> ColumnDefinition<'a> {
         let original_table = fields.counted()?;
         let name = fields.counted()?;
         let original_name = fields.counted()?;
-        Some(Self { original_table, original_name, name, type_code: *fields.counted()?.get(6)? })
+
+        // MariaDB can put its extended metadata before the last field, which has the type.
+        let next = fields.counted()?;
+        let last = if fields.0.is_empty() { next } else { fields.counted()? };
+        Some(Self { original_table, original_name, name, type_code: *last.get(6)? })
     }
 }
 

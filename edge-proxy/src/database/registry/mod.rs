@@ -152,10 +152,9 @@ impl DatabaseRegistry {
         let databases: Vec<Database> = served.values().map(|one| one.database().clone()).collect();
         drop(served);
         let Some((ports, _)) = self.census.get() else { return };
-        databases
-            .iter()
-            .filter(|it| it.engine.properties().has_session_census)
-            .for_each(|database| record_census_end(ports, database, &self.credentials));
+        for database in &databases {
+            record_census_end(ports, database, &self.credentials);
+        }
     }
 
     /// Returns the ledger of each principal's budget usage across all databases.

@@ -23,6 +23,7 @@ use writ_model::credential::CloudCredential;
 pub use self::allow_list::{CredentialAllowList, HostPatternError};
 use self::store::{SecretCache, StoredLogin};
 use self::vault::{VaultClient, VaultConfig};
+use super::chosen_servers::ChosenServers;
 use super::connection_counts::ConnectionCounters;
 use super::error::ConnectError;
 
@@ -56,6 +57,7 @@ pub struct CredentialSources {
     pub vault: Option<VaultClient>,
     /// The counts of connections opened with these credentials.
     pub connection_counts: ConnectionCounters,
+    pub(crate) chosen_servers: ChosenServers,
     allowed: CredentialAllowList,
     aws: aws::AwsIdentity,
     cloud_cache: SecretCache,

@@ -166,9 +166,8 @@ fn check_engine_settings(database: &Database) -> Result<(), Refusal> {
     let has_label = database.label != Default::default();
 
     let unsupported = [
-        (database.host.contains(',') && !engine.has_replicas, "several hosts"),
         (is_pooled && !engine.has_pooling, "transaction pooling"),
-        (chooses_server && !engine.has_replicas, "--target-session-attrs"),
+        (chooses_server && !engine.has_session_attrs, "--target-session-attrs"),
         (has_label && !engine.has_session_labels, "--label"),
         (!database.roles.is_empty() && !engine.has_role_mapping, "--role"),
     ];

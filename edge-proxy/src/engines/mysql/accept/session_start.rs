@@ -174,7 +174,7 @@ impl MysqlAcceptor {
 
         // The caller completes the task with the client's stream.
         let status = server.status;
-        let mut session = MysqlSession::new(gate, profile, settings, status, request.capabilities);
+        let mut session = MysqlSession::new(gate, profile, settings, status, request);
         if let Some(id) = &origin.script {
             session.start_script(id.clone());
         }

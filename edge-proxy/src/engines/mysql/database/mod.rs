@@ -2,6 +2,7 @@
 //! reads all of them.
 
 mod accounts;
+mod census;
 mod deployments;
 pub(crate) mod estimate;
 mod row_peaks;
@@ -25,6 +26,7 @@ use writ_mysql::catalog::{
 use writ_mysql::decision::build_catalog;
 use writ_node::Clock;
 
+use self::census::LoginCensus;
 use self::row_peaks::RowPeaks;
 use super::upstream::{MysqlConnection, MysqlQueryError};
 use crate::database::sample::ClassifierFailed;
@@ -32,7 +34,7 @@ use crate::database::sampler_task::TableSamplerHandle;
 use crate::database::tag_keeper::{ClassificationInputs, TagKeeper, TagSources};
 use crate::database::view_publisher::ViewPublisher;
 use crate::database::watch::{CatalogSource, ServerObservations};
-use crate::database::{DatabaseView, DatabaseWatch};
+use crate::database::{CensusPorts, DatabaseView, DatabaseWatch};
 use crate::upstream::{ConnectError, ConnectTarget, CredentialSources};
 
 /// The pause after a poll, as a multiple of its duration. The polls take at most 5 % of one core of the server.
@@ -43,6 +45,8 @@ const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const CATALOG_TIMEOUT_SECONDS: u32 = 15;
 /// The warnings with which `information_schema` leaves out a table that is locked or being altered.
 const SKIPPED_TABLE_WARNINGS: [&str; 2] = ["1205", "1684"];
+/// The errors with which `SHOW CREATE` refuses an account that lacks a privilege.
+const DENIED_ERRORS: [u16; 3] = [1142, 1227, 1345];
 
 /// Selects the maximum number of concurrent connections that the edge's account may have.
 const CONNECTION_LIMIT_QUERY: &str = "SELECT IF(@@max_user_connections > 0, LEAST(@@max_user_connections, @@max_connections), @@max_connections)";
@@ -97,6 +101,7 @@ struct MysqlCatalogSource {
     credentials: Arc<CredentialSources>,
     clock: Clock,
     connection: Option<MysqlConnection>,
+    census: Option<LoginCensus>,
     /// The latest description, and its inputs.
     known: Option<(ServerDescription, Arc<CatalogInputs>)>,
     bodies: ExactBodies,
@@ -139,10 +144,13 @@ pub(crate) async fn read_listing(
         *rows = read_definitions(connection, &sql).await?;
     }
 
-    for (row, query) in bodies.missing_bodies(&listing) {
-        match connection.query(query).await {
-            Ok(result) => bodies.add(row, &result),
-            // The object was dropped since it was listed, or is locked. The next poll tries again.
+    for missing in bodies.missing_bodies(&listing) {
+        match connection.query(&missing.query).await {
+            Ok(result) => bodies.add(missing, &result),
+            Err(MysqlQueryError::Server(error)) if DENIED_ERRORS.contains(&error.number) => {
+                bodies.add(missing, &[]);
+            }
+            // The object was dropped since it was listed, or is locked. It counts as hidden until the next poll.
             Err(MysqlQueryError::Server(_)) => {}
             Err(error) => return Err(error.into()),
         }
@@ -165,7 +173,7 @@ pub(crate) async fn read_catalog_snapshot(
 
 impl MysqlCatalogSource {
     async fn refresh_view(&mut self) -> Result<Arc<DatabaseView>, MysqlReadError> {
-        if let Some(connection) = self.connection.take() {
+        if let Some(connection) = self.take_current_connection().await {
             match self.poll(connection).await {
                 // A restart ended the connection since the last poll, and a session may be waiting for this catalog.
                 Err(MysqlReadError::Query(MysqlQueryError::Lost(_))) => {}
@@ -180,6 +188,21 @@ impl MysqlCatalogSource {
             limit.first().and_then(|row| row.first()?.parse().ok()).ok_or(MysqlReadError::Shape)?;
         self.observations.connections_max.store(limit, Ordering::Relaxed);
         self.poll(connection).await
+    }
+
+    /// Returns the connection of the last poll, unless new sessions would now go to another server.
+    async fn take_current_connection(&mut self) -> Option<MysqlConnection> {
+        let mut connection = self.connection.take()?;
+        let servers = self.database.servers().unwrap_or_default();
+        let Some(chosen) = self.credentials.chosen_servers.get(&servers) else {
+            return Some(connection);
+        };
+
+        if chosen == connection.server && connection.is_writable().await.ok()? {
+            return Some(connection);
+        }
+        connection.close().await;
+        None
     }
 
     async fn poll(
@@ -201,6 +224,15 @@ impl MysqlCatalogSource {
         let (server, _) = self.known.as_ref().ok_or(MysqlReadError::Shape)?;
         let view = self.views.publish(Arc::clone(&server.catalog.shared), || server.clone());
         self.observations.as_of.fetch_max(asked.0, Ordering::Relaxed);
+
+        if let Some(census) = &mut self.census {
+            let target = ConnectTarget::new(&self.database, &self.credentials);
+            match census.poll_if_due(&mut connection, target, asked).await {
+                // A server without these counters still has a catalog. An evidence pack reports the missing readings.
+                Ok(()) | Err(MysqlReadError::Query(MysqlQueryError::Server(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
 
         // Reuse the connection only after success: an error leaves it in an unknown state.
         self.connection = Some(connection);
@@ -271,9 +303,12 @@ impl CatalogSource for MysqlCatalogSource {
     }
 
     async fn disconnect(&mut self) {
-        if let Some(connection) = self.connection.take() {
-            connection.close().await;
+        let Some(mut connection) = self.connection.take() else { return };
+        if let Some(census) = &mut self.census {
+            let target = ConnectTarget::new(&self.database, &self.credentials);
+            census.record_before_disconnect(&mut connection, target, (self.clock)()).await;
         }
+        connection.close().await;
     }
 }
 
@@ -282,6 +317,7 @@ fn start_watching(
     database: Database,
     credentials: Arc<CredentialSources>,
     classification: ClassificationInputs,
+    census: Option<CensusPorts>,
     clock: Clock,
     idle_after: Option<Duration>,
 ) -> DatabaseWatch {
@@ -302,6 +338,7 @@ fn start_watching(
             credentials,
             clock,
             connection: None,
+            census: census.map(LoginCensus::new),
             known: None,
             bodies: ExactBodies::default(),
             sizes_checked_at: Instant::now(),

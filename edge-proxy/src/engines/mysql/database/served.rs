@@ -36,6 +36,7 @@ impl MysqlDatabase {
             setup.database.clone(),
             Arc::clone(&setup.credentials),
             setup.classification_inputs(),
+            setup.census.clone(),
             Arc::clone(&setup.clock),
             setup.idle_after,
         );

@@ -49,9 +49,10 @@ impl MysqlTask {
     fn cancel_on_server(&self) {
         let events = self.supervisor.events.clone();
         let id = self.server.connection_id;
+        let server = self.server.address.clone();
         let login = self.database.session_login(self.server.role.as_deref());
         self.supervisor.services.background_runtime.spawn(async move {
-            if let Err(reason) = kill_query(login.target(), id).await {
+            if let Err(reason) = kill_query(login.target(), &server, id).await {
                 tracing::warn!(%reason, "could not cancel a statement");
             }
             events.reply(EffectReply::CancelSent);

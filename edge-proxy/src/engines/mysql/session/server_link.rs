@@ -8,13 +8,15 @@ use tokio::io::AsyncWriteExt;
 use writ_decision::limited_roles::LimitedRole;
 use writ_edge_mysql::settings::{ReaderSettings, SETTINGS_QUERY};
 use writ_edge_mysql::wire::command;
+use writ_edge_mysql::wire::handshake::LoginRequest;
 use writ_edge_mysql::wire::packet::put_packet;
+use writ_model::server::ServerAddress;
 use writ_mysql::EdgeCall;
 
 use super::MysqlTask;
 use crate::database::registry::DatabaseHandle;
 use crate::engines::mysql::database::read_catalog_snapshot;
-use crate::engines::mysql::upstream::MysqlConnection;
+use crate::engines::mysql::upstream::{MysqlConnection, internal_login};
 use crate::supervision::FINAL_FLUSH_TIMEOUT;
 use crate::upstream::UpstreamStream;
 use crate::upstream::buffering::buffered_peer::BufferedPeer;
@@ -22,6 +24,7 @@ use crate::upstream::buffering::buffered_peer::BufferedPeer;
 /// One connection on which a session exchanges packets.
 pub(super) struct ServerLink {
     pub(super) peer: BufferedPeer<UpstreamStream>,
+    pub(super) address: Box<ServerAddress>,
     /// The id that the server gave the connection.
     pub(super) connection_id: u32,
     /// Its account, or `None` for the main login.
@@ -30,9 +33,10 @@ pub(super) struct ServerLink {
 
 impl ServerLink {
     pub(super) fn new(connection: MysqlConnection, role: Option<Arc<LimitedRole>>) -> Self {
-        let MysqlConnection { packets, greeting, .. } = connection;
+        let MysqlConnection { packets, server, greeting, .. } = connection;
         Self {
             peer: BufferedPeer::new(packets.stream, packets.inbox),
+            address: Box::new(server),
             connection_id: greeting.connection_id,
             role,
         }
@@ -58,9 +62,11 @@ pub(crate) async fn read_settings(
 async fn connect_as_main(
     database: &DatabaseHandle,
     settings: &ReaderSettings,
+    has_extended_metadata: bool,
 ) -> Result<Box<MysqlConnection>, String> {
     let default = settings.database.as_deref().unwrap_or_default();
-    let mut connection = MysqlConnection::open_internal(database.main_login_target(), default)
+    let login = LoginRequest { has_extended_metadata, ..internal_login(default) };
+    let mut connection = MysqlConnection::open(database.main_login_target(), &login)
         .await
         .map_err(|it| it.to_string())?;
     let own = read_settings(&mut connection).await?;
@@ -71,8 +77,11 @@ async fn connect_as_main(
 impl MysqlTask {
     pub(super) fn open_main_login(&mut self, settings: ReaderSettings) {
         let database = Arc::clone(&self.database);
+        let has_extended_metadata = self.session.has_extended_metadata;
         self.pending = Some(Box::pin(async move {
-            FinishedWork::MainLogin(connect_as_main(&database, &settings).await)
+            FinishedWork::MainLogin(
+                connect_as_main(&database, &settings, has_extended_metadata).await,
+            )
         }));
     }
 

@@ -11,12 +11,13 @@ use writ_edge_mysql::wire::handshake::{
 use writ_edge_mysql::wire::reply::{ReplyPart, ReplyReader};
 use writ_model::Secret;
 use writ_model::config::{Database, UpstreamTls};
+use writ_model::server::ServerAddress;
 
 use super::MysqlConnection;
 use super::packets::PacketStream;
 use crate::upstream::{
     ConnectError, ConnectTarget, ServerError, UpstreamStream, UsedCredentials, format_host_port,
-    stream, tls,
+    session_counter_key, stream, tls,
 };
 
 /// The method of cloud logins, whose password is a token.
@@ -82,6 +83,7 @@ fn respond(
 /// server rejects it.
 pub(super) async fn log_in(
     target: ConnectTarget<'_>,
+    server: &ServerAddress,
     mut request: LoginRequest,
     used: &mut UsedCredentials,
 ) -> Result<MysqlConnection, ConnectError> {
@@ -90,8 +92,25 @@ pub(super) async fn log_in(
     let alternate_user = used.prepare_login_attempt(target).await?;
     request.user = alternate_user.unwrap_or_else(|| database.username.clone());
 
-    // The server speaks first. Its greeting has the challenge for the password.
     let tcp = stream::connect_tcp(database).await?;
+    let key = session_counter_key(server, database);
+    let counter = target.credentials.connection_counts.counter_for(&key);
+    counter.begin_login();
+    let login = exchange_login_packets(target, server, tcp, request, used).await;
+    counter.end_login(&login);
+    login
+}
+
+async fn exchange_login_packets(
+    target: ConnectTarget<'_>,
+    server: &ServerAddress,
+    tcp: tokio::net::TcpStream,
+    mut request: LoginRequest,
+    used: &mut UsedCredentials,
+) -> Result<MysqlConnection, ConnectError> {
+    let database = target.database;
+
+    // The server speaks first. Its greeting has the challenge for the password.
     let first_sequence = 0;
     let mut plain = PacketStream::new(tcp, first_sequence);
     let payload = plain.read_login_packet().await.map_err(protocol_error)?;
@@ -106,7 +125,11 @@ pub(super) async fn log_in(
     answer_first_challenge(database, &greeting, &password, &mut request)?;
 
     // Of the requested capabilities, keep only those that the edge can pass through.
-    request.capabilities = (request.capabilities & capability::FORWARDED) | capability::MYSQL;
+    request.capabilities &= capability::FORWARDED;
+    request.has_extended_metadata &= greeting.has_extended_metadata;
+    if !request.has_extended_metadata {
+        request.capabilities |= capability::MYSQL;
+    }
 
     // Switch to TLS before the login request is sent, unless TLS is disabled.
     let mut packets = if database.tls == UpstreamTls::Disable {
@@ -119,7 +142,7 @@ pub(super) async fn log_in(
 
     packets.write(&request.encode()).await.map_err(protocol_error)?;
     let status = authenticate(&mut packets, database, &password).await?;
-    Ok(MysqlConnection { packets, greeting, status, warning_count: 0 })
+    Ok(MysqlConnection { packets, server: server.clone(), greeting, status, warning_count: 0 })
 }
 
 /// Puts the answer to the greeting's challenge into the login request.

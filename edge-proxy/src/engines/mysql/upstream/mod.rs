@@ -1,5 +1,6 @@
 //! Connections to MySQL and MariaDB servers, and the edge's own queries on them.
 
+mod failover;
 mod login;
 pub(crate) mod packets;
 
@@ -12,6 +13,7 @@ use writ_edge_mysql::wire::error::ErrorPacket;
 use writ_edge_mysql::wire::handshake::{Greeting, LoginRequest, UTF8MB4_COLLATION};
 use writ_edge_mysql::wire::packet::FieldReader;
 use writ_edge_mysql::wire::reply::{ReplyPart, ReplyReader, parse_text_row};
+use writ_model::server::ServerAddress;
 use writ_mysql::catalog::TextRow;
 
 use self::packets::PacketStream;
@@ -39,6 +41,7 @@ pub(crate) enum MysqlQueryError {
 /// An authenticated connection that waits for a command.
 pub(crate) struct MysqlConnection {
     pub(crate) packets: PacketStream<UpstreamStream>,
+    pub(crate) server: ServerAddress,
     pub(crate) greeting: Greeting,
     /// The status flags of the last reply.
     pub(crate) status: u16,
@@ -55,15 +58,26 @@ impl MysqlConnection {
     ) -> Result<Self, ConnectError> {
         let servers =
             target.database.servers().map_err(|error| ConnectError::NoServer(error.to_string()))?;
-        let [server] = servers.as_slice() else {
-            return Err(ConnectError::NoServer("a MySQL database has one host".to_owned()));
-        };
+        match servers.as_slice() {
+            [server] => {
+                Self::open_server(target, server, request, ConnectLimits::default().connect).await
+            }
+            _ => Box::pin(failover::open_writable(target, &servers, request)).await,
+        }
+    }
+
+    async fn open_server(
+        target: ConnectTarget<'_>,
+        server: &ServerAddress,
+        request: &LoginRequest,
+        wait: Duration,
+    ) -> Result<Self, ConnectError> {
         let database = &target.database.with_server(server);
         let target = ConnectTarget { database, ..target };
         let mut used = UsedCredentials::default();
         loop {
-            let attempt = login::log_in(target, request.clone(), &mut used);
-            match with_connect_timeout(database, ConnectLimits::default().connect, attempt).await {
+            let attempt = login::log_in(target, server, request.clone(), &mut used);
+            match with_connect_timeout(database, wait, attempt).await {
                 Err(error) if used.should_retry(&error, target).await => {}
                 done => return done,
             }
@@ -75,14 +89,7 @@ impl MysqlConnection {
         target: ConnectTarget<'_>,
         database: &str,
     ) -> Result<Self, ConnectError> {
-        let attributes = vec![("program_name".to_owned(), "writ edge".to_owned())];
-        let request = LoginRequest {
-            collation: UTF8MB4_COLLATION,
-            database: database.to_owned(),
-            attributes,
-            ..LoginRequest::default()
-        };
-        Self::open(target, &request).await
+        Self::open(target, &internal_login(database)).await
     }
 
     /// Runs one statement, and returns its rows.
@@ -155,13 +162,27 @@ impl MysqlConnection {
     }
 }
 
-/// Cancels the statement of the server's connection with this id. An account may always stop its own connections.
+/// Returns the login of a connection of the edge's own. `database` is its default database, and can be empty.
+pub(crate) fn internal_login(database: &str) -> LoginRequest {
+    LoginRequest {
+        collation: UTF8MB4_COLLATION,
+        database: database.to_owned(),
+        attributes: vec![("program_name".to_owned(), "writ edge".to_owned())],
+        ..LoginRequest::default()
+    }
+}
+
+/// Cancels the statement of the connection with this id on `server`. An account may always stop its own connections.
 pub(crate) async fn kill_query(
     target: ConnectTarget<'_>,
+    server: &ServerAddress,
     connection_id: u32,
 ) -> Result<(), String> {
     /// The error for a connection that has ended.
     const UNKNOWN_THREAD: u16 = 1094;
+
+    let database = &target.database.with_server(server);
+    let target = ConnectTarget { database, ..target };
     let mut connection =
         MysqlConnection::open_internal(target, "").await.map_err(|it| it.to_string())?;
     let answer = connection.query(format!("KILL QUERY {connection_id}")).await;

@@ -13,7 +13,7 @@ use super::{PostgresReadError, run_query};
 use crate::database::CensusPorts;
 use crate::database::census::{census_target, record_census_end};
 use crate::engines::postgres::upstream::UpstreamConnection;
-use crate::upstream::{CredentialSources, ResultRow, server_database_key};
+use crate::upstream::{CredentialSources, ResultRow, session_counter_key};
 
 /// The longest delay between a server accepting a session and counting it in its statistics.
 const STATISTICS_LAG_MAX: Duration = Duration::from_secs(11);
@@ -88,7 +88,7 @@ impl ServerCensus {
         const SESSION_COUNT: usize = 0;
         const STATISTICS_RESET: usize = 1;
 
-        let database_key = server_database_key(&upstream.cancel_key.server, &self.database.dbname);
+        let database_key = session_counter_key(&upstream.cancel_key.server, &self.database);
         let target = census_target(&self.database, &database_key);
 
         // The server's statistics lag, so they are compared with an earlier count of ours. Add the

@@ -24,8 +24,8 @@ use writ_model::server::{ServerAddress, SessionAttrs};
 use self::error::protocol_error;
 use self::frames::{BackendFrame, FrameIoError, split_cstr};
 use crate::upstream::{
-    ConnectError, ConnectLimits, ConnectTarget, UpstreamStream, UsedCredentials,
-    server_database_key, with_connect_timeout,
+    ConnectError, ConnectLimits, ConnectTarget, MULTI_HOST_CONNECT_TIMEOUT, UpstreamStream,
+    UsedCredentials, session_counter_key, with_connect_timeout,
 };
 
 pub use self::error::QueryError;
@@ -44,9 +44,6 @@ const LOGIN_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 const LOGIN_MESSAGES_MAX: usize = 1_000;
 /// The setting by which a primary declares itself read-only.
 const READ_ONLY_PARAMETER: &str = "default_transaction_read_only";
-
-/// The connect timeout per server if a database has several, so that the next one is tried soon.
-const MULTI_HOST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An authenticated server connection that has just received ReadyForQuery.
 pub struct UpstreamConnection {
@@ -224,7 +221,7 @@ async fn open_and_log_in(
         let count = target
             .credentials
             .connection_counts
-            .counter_for(&server_database_key(server, &target.database.dbname));
+            .counter_for(&session_counter_key(server, target.database));
         count.begin_login();
         let login = log_in(target, server, startup, stream, used).await;
         count.end_login(&login);

@@ -2,15 +2,21 @@
 
 import pytest
 
+from mysql.servers import apply_policy, connect, direct
 from testkit.dev import until
-
-from .servers import apply_policy, connect, direct, turn_on_accounts
-from .wire import Connection
 
 pytestmark = pytest.mark.timeout(600)
 
 # Every salary, and everything that is computed from one, starts with these digits.
 SECRET = "7000"
+# Each leaves something about the salaries in @kept.
+KEEPING_BODIES = [
+    "DO @kept := (SELECT max(salary) FROM staff)",
+    "DELETE FROM history WHERE a < 0 OR (@kept := (SELECT max(salary) FROM staff)) IS NULL",
+    "SELECT count(*) INTO @kept FROM staff WHERE salary > 700010",
+    "IF (SELECT max(salary) FROM staff) > 700010 THEN SET @other = 0, @kept = 1; END IF",
+    "SET NEW.a = add_keeper()",
+]
 SCHEMA = [
     "CREATE TABLE staff (id int PRIMARY KEY, floor int, salary int, f1 int, updated_at datetime)",
     "INSERT INTO staff VALUES " + ", ".join(f"({number}, 1, {700_000 + number}, 0, NULL)" for number in range(1, 21)),
@@ -24,18 +30,16 @@ SCHEMA = [
     "CREATE TRIGGER pass_on AFTER INSERT ON history FOR EACH ROW INSERT INTO second SET a = NEW.a, b = NEW.b",
     "CREATE TRIGGER calls AFTER DELETE ON staff FOR EACH ROW BEGIN CALL keep(OLD.id, OLD.salary); INSERT INTO entries VALUES (OLD.id, OLD.salary); END",
     "CREATE TRIGGER keeps AFTER INSERT ON keeper FOR EACH ROW SET @kept = (SELECT max(salary) FROM staff)",
+    "CREATE FUNCTION add_keeper() RETURNS int MODIFIES SQL DATA BEGIN INSERT INTO keeper VALUES (0, 0); RETURN 1; END",
+    *(f"CREATE TABLE keeper{number} (a int)" for number in range(len(KEEPING_BODIES))),
+    *(f"CREATE TRIGGER keeps{number} BEFORE INSERT ON keeper{number} FOR EACH ROW {body}" for number, body in enumerate(KEEPING_BODIES)),
+    "CREATE TRIGGER signs BEFORE INSERT ON staff FOR EACH ROW SET NEW.floor = coalesce(@floor, 0), NEW.f1 = NEW.salary",
 ]
 
 
 @pytest.fixture(scope="module")
 def dev(server):
-    with Connection(server.url) as session:
-        for statement in SCHEMA:
-            session.query(statement).ok()
-    dev = server.dev.start("--database-url", server.url)
-    server.create_operator()
-    turn_on_accounts(dev)
-    return dev
+    return server.serve_with_accounts(SCHEMA, "app.staff.salary")
 
 
 def test_a_trigger_needs_no_rule_and_its_copies_are_masked(dev):
@@ -58,6 +62,17 @@ def test_a_copy_keeps_its_tag_after_the_trigger_is_dropped(dev):
     with connect(dev) as dana:
         until("the new catalog", lambda: not dana.query("SELECT * FROM later").error)
         assert SECRET not in str(dana.rows("SELECT * FROM second"))
+
+
+def test_every_way_into_a_variable_is_recognized(dev):
+    for number, body in enumerate(KEEPING_BODIES):
+        with connect(dev, "ADMIN") as admin, connect(dev) as dana:
+            admin.rows(f"INSERT INTO keeper{number} VALUES (1)")
+            assert admin.value("SELECT @kept"), f"control: {body}"
+            assert f"app.keeps{number}" in str(dana.query(f"INSERT INTO keeper{number} VALUES (1)").error), body
+
+    with connect(dev) as dana:
+        dana.rows("INSERT INTO staff (id) VALUES (99)")
 
 
 def test_a_trigger_that_leaves_a_masked_value_in_the_session_needs_a_rule(dev):

@@ -5,11 +5,10 @@ import urllib.parse
 
 import pytest
 
+from mysql.servers import connect, direct, mysql_programs, url_of
+from mysql.wire import MULTI_STATEMENTS, QUERY, Connection, read_strings
 from testkit import tools
 from testkit.dev import until
-
-from .servers import connect, direct, mysql_programs, turn_on_accounts, url_of, wait_until_classified
-from .wire import MULTI_STATEMENTS, QUERY, Connection, read_strings
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -19,6 +18,11 @@ SCHEMA = [
     "CREATE TABLE members (id int PRIMARY KEY, tier int NOT NULL, ssn varchar(11) NOT NULL, KEY (tier, ssn))",
     "INSERT INTO members VALUES " + ", ".join(f"({number}, 1, '{600 - number}-45-{6000 + number}')" for number in range(1, 21)),
     "CREATE TABLE counters (id int PRIMARY KEY, n int)",
+    "CREATE TABLE parcels (id int PRIMARY KEY, shape json, title varchar(80))",
+    "INSERT INTO parcels VALUES " + ", ".join(f"""({number}, '{{"size": {number}}}', 'parcel {number}')""" for number in range(1, 1000)),
+    # No sample has this row, so the column stays unmasked.
+    "UPDATE parcels SET title = 'Ask jane.roe@example.org first' WHERE id = 500",
+    "CREATE TRIGGER touch BEFORE UPDATE ON parcels FOR EACH ROW SET NEW.id = OLD.id",
     "CREATE PROCEDURE count_members() SELECT count(*) FROM members",
     "CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY DISABLE DO DELETE FROM counters",
 ]
@@ -39,14 +43,7 @@ INSERT INTO counters VALUES (99, 1);
 
 @pytest.fixture(scope="module")
 def dev(server):
-    with Connection(server.url) as session:
-        for statement in SCHEMA:
-            session.query(statement).ok()
-    dev = server.dev.start("--database-url", server.url)
-    wait_until_classified(dev, "app", "app.members.ssn")
-    server.create_operator()
-    turn_on_accounts(dev)
-    return dev
+    return server.serve_with_accounts(SCHEMA, "app.members.ssn")
 
 
 def replies(session, sql):
@@ -160,6 +157,10 @@ def test_tools_get_answers_about_the_server_and_their_session(dev, server, who):
         assert {"Uptime", "Threads_connected", "Open_tables"} <= counters.keys()
         assert not [name for name in counters if name.startswith(("Handler_", "Innodb_", "Com_", "Bytes_"))]
 
+        assert [name for name, _ in session.rows("SHOW STATUS WHERE Variable_name IN ('Uptime', 'Handler_write') OR Variable_name LIKE 'Inno%'")] == ["Uptime"]
+        for condition in "Value > 0", "Variable_name = '') OR (Variable_name LIKE '%'":
+            assert session.query(f"SHOW STATUS WHERE {condition}").error, condition
+
         assert [row[1] for row in session.rows("SHOW EVENTS")] == ["nightly"]
         assert "count(*)" in session.rows("SHOW CREATE PROCEDURE count_members")[0][2]
 
@@ -195,3 +196,34 @@ def test_a_limited_update_runs_if_the_primary_key_orders_it(dev):
             assert session.query(update.format(order)).error.number == 1227, order
         assert session.query(update.format("ORDER BY members.id DESC")).ok().changed_rows == 3
     assert direct(dev, "SELECT min(id) FROM members WHERE tier = 2") == [("18",)]
+
+
+def test_a_drivers_time_limit_applies_to_a_masked_query(dev, server):
+    limited = "SET STATEMENT max_statement_time={} FOR SELECT ssn, sleep({}) FROM members WHERE id = 1"
+    with connect(dev) as session:
+        session.rows("SET default_storage_engine = InnoDB, lc_messages = 'en_US'")
+        if server.kind == "mysql":
+            assert session.query(limited.format(9, 0)).error
+            return
+
+        assert session.rows(limited.format(9, 0)) == [(MASK, "0")]
+        assert session.query(limited.format(0.1, 60)).error.number == 1969
+        assert session.query("SET STATEMENT sql_mode='ANSI' FOR SELECT 1").error.number == 1227
+
+
+def test_a_driver_recognizes_json_and_screening_still_applies(dev):
+    program = """
+        const [port, user, password] = process.argv.slice(1);
+        require("mysql2/promise").createConnection({host: "127.0.0.1", port, user, password, ssl: {rejectUnauthorized: false}}).then(async connection => {
+            const [[{shape, title}]] = await connection.query("SELECT shape, title FROM parcels WHERE id = 500");
+            const [[{Trigger}]] = await connection.query("SHOW TRIGGERS LIKE 'parcels'");
+            const [[{document}]] = await connection.query("SELECT * FROM writ.session_login()");
+            console.log(JSON.stringify([shape.size, title, Trigger, document.includes("app_writer")]));
+            connection.destroy();
+        });"""
+    address = urllib.parse.urlsplit(url_of(dev, "DEVELOPER"))
+    arguments = str(address.port), address.username, urllib.parse.unquote(address.password)
+    output = dev.run(["node", "-e", program, *arguments], NODE_PATH=f"{tools.npm('mysql', 'mysql2')}/node_modules").stdout
+    size, title, *others = json.loads(output)
+    assert size == 500 and others == ["touch", True]
+    assert title.startswith("Ask") and "jane.roe" not in title, title

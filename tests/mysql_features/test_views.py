@@ -1,0 +1,112 @@
+"""A view over masked columns gives the server's own rows, with masks in place of those columns and of what it computes from them."""
+
+import pytest
+
+from mysql.servers import apply_policy, connect, connect_directly_as, direct, turn_on_accounts
+from testkit.dev import SSN, until
+
+pytestmark = pytest.mark.timeout(600)
+
+MASK = "***-**-****"
+MEMBERS = 20
+VIEWS = {
+    "plain": "SELECT id, ssn AS code FROM members WHERE tier > 0",
+    "computed": "SELECT m.id, concat(m.ssn, '/', t.title) AS code, t.title FROM members m LEFT JOIN tiers t ON t.id = m.tier",
+    "renamed (id, code)": "SELECT id + 100, upper(ssn) FROM members",
+    "sorted": "SELECT tier AS id, max(ssn) AS code, count(ssn) AS n FROM members GROUP BY tier HAVING n > 1 ORDER BY tier DESC",
+    "total": "SELECT count(*) AS id, max(ssn) AS code FROM members",
+    "nested": "SELECT p.id, lower(c.code) AS code FROM plain p JOIN computed c USING (id) WHERE c.title <> 'gold'",
+    "united": "SELECT id, upper(ssn) AS code FROM members UNION ALL SELECT id + 100, title FROM tiers",
+    "derived": "WITH c AS (SELECT id, ssn AS s FROM members) SELECT d.id, d.t AS code FROM (SELECT id, s AS t FROM c) d",
+    "subquery": "SELECT id, (SELECT max(ssn) FROM members WHERE tier = tiers.id) AS code FROM tiers",
+    "ranked": "SELECT id, ssn AS code, rank() OVER (ORDER BY tier) AS place FROM members",
+    "literals": "SELECT id, ssn AS code, 'can''t \\\\ ?😀' AS note FROM members WHERE 'a' <> _binary'A' WITH CHECK OPTION",
+}
+REFUSED = {
+    "filtered": ("SELECT id FROM members WHERE ssn LIKE '59%'", "members.ssn is masked for you"),
+    "grouped": ("SELECT count(*) AS id FROM members GROUP BY left(ssn, 2)", "members.ssn is masked for you"),
+    "first_three": ("SELECT id, ssn FROM members ORDER BY ssn LIMIT 3", "members.ssn is masked for you"),
+    "last_three": ("SELECT id, concat(ssn) AS code FROM members ORDER BY 2 DESC LIMIT 3", "members.ssn is masked for you"),
+    "by_account": ("SELECT id, ssn FROM members WHERE current_user() LIKE 'app@%'", "it depends on the current account"),
+}
+SCHEMA = [
+    "CREATE TABLE tiers (id int PRIMARY KEY, title varchar(9) NOT NULL)",
+    "INSERT INTO tiers VALUES (1, 'gold'), (2, 'silver')",
+    "CREATE TABLE members (id int PRIMARY KEY, tier int NOT NULL, ssn varchar(11) NOT NULL, KEY (ssn))",
+    "INSERT INTO members VALUES " + ", ".join(f"({n}, {n % 3}, '{600 - n}-45-{6000 + n}')" for n in range(1, MEMBERS + 1)),
+    *(f"CREATE VIEW {name} AS {query}" for name, query in VIEWS.items()),
+    *(f"CREATE VIEW {name} AS {query}" for name, (query, _) in REFUSED.items()),
+    "CREATE VIEW measured AS SELECT t.id, m.ssn, length(m.ssn) AS size FROM tiers t LEFT JOIN members m ON m.id = t.id AND t.id = 1",
+    "CREATE VIEW indexed AS SELECT id FROM members",
+]
+
+
+@pytest.fixture(scope="module")
+def dev(server):
+    dev = server.serve_with_accounts(SCHEMA, "app.members.ssn")
+    dev.writ("databases", "classify", "app", "app.tiers.title", "--harmless", "--reason", "test", token="ADMIN")
+    return dev
+
+
+def test_each_view_has_the_servers_rows_with_masks(dev):
+    with connect(dev) as dana, connect(dev, "ANALYST") as analyst:
+        for view in (name.split()[0] for name in VIEWS):
+            query = f"SELECT * FROM {view}" + ("" if view == "sorted" else " ORDER BY id")
+            real = direct(dev, query)
+            assert SSN.search(str(real)), "control"
+
+            assert dana.rows(query) == [(key, MASK, *rest) for key, _, *rest in real], view
+            assert not SSN.search(str(dana.binary(query).ok().rows)), view
+            assert analyst.value(f"SELECT count(*) FROM app.{view} WHERE app.{view}.id > 0") == direct(dev, f"SELECT count(*) FROM {view} WHERE id > 0")[0][0]
+
+        assert dana.rows("SELECT * FROM measured ORDER BY id") == [("1", MASK, None), ("2", None, None)]
+
+        dana.rows("USE information_schema")
+        assert dana.rows("SELECT a.code, b.code FROM app.plain a JOIN app.nested b USING (id) WHERE id = 2") == [(MASK, MASK)]
+
+
+def test_what_would_be_a_wrong_answer_is_refused_with_its_reason(dev):
+    cases = [(f"SELECT count(*) FROM {name}", reason) for name, (_, reason) in REFUSED.items()] + [
+        *((f"SELECT id FROM {view} WHERE code LIKE '59%'", "members.ssn is masked for you") for view in ("plain", "computed", "nested", "derived", "united")),
+        (" UNION ALL ".join(["SELECT id FROM nested"] * 100), "exceeds a limit"),
+        ("SELECT * FROM plain FOR UPDATE", "locking clause"),
+        ("UPDATE plain SET id = 99 WHERE id = 1", "has masked columns"),
+        ("EXPLAIN SELECT * FROM plain", "a plan can show its values"),
+    ]
+    with connect(dev) as dana:
+        for query, reason in cases:
+            assert reason in str(dana.query(query).error), query
+
+
+def test_a_view_does_not_return_rows_in_the_order_of_a_masked_index(dev):
+    in_order = [(str(n),) for n in range(1, MEMBERS + 1)]
+    assert direct(dev, "SELECT * FROM indexed") != in_order, "control"
+    with connect(dev) as dana:
+        assert dana.rows("SELECT * FROM indexed") == in_order
+
+
+def test_the_limited_account_cannot_read_the_view_itself(dev):
+    with connect_directly_as(dev, "app_writer") as session:
+        assert session.query("SELECT id FROM plain").error.number in (1142, 1143)
+
+
+def test_a_view_that_is_replaced_while_it_is_read_stays_masked(dev):
+    with connect(dev) as dana:
+        for number, query in enumerate(["ssn FROM members", "ssn FROM members WHERE id < 3", "concat(ssn) FROM members WHERE id = 1"]):
+            direct(dev, f"CREATE OR REPLACE VIEW changing (code, n) AS SELECT {query.replace(' FROM', f', {number} FROM')}")
+
+            def has_new_definition():
+                reply = dana.query("SELECT * FROM changing")
+                assert not SSN.search(str(reply))
+                return (MASK, str(number)) in reply.rows
+            until("the new definition", has_new_definition, interval=0.05)
+
+
+def test_under_a_partial_mask_a_view_computes_nothing_on_the_masked_text(dev):
+    apply_policy(dev, '@id("test.partial") @mask("partial(0,2)") forbid (principal == User::"dana", action == Action::"Unmasked", resource) '
+                      'when { resource.tag == "pii.national_id" };')
+    turn_on_accounts(dev)
+    with connect(dev) as dana:
+        assert dana.rows("SELECT * FROM measured ORDER BY id") == [("1", "****01", None), ("2", None, None)]
+        assert "members.ssn is masked for you" in str(dana.query("SELECT * FROM filtered").error)
+    apply_policy(dev, "")
