@@ -227,3 +227,10 @@ def test_a_driver_recognizes_json_and_screening_still_applies(dev):
     size, title, *others = json.loads(output)
     assert size == 500 and others == ["touch", True]
     assert title.startswith("Ask") and "jane.roe" not in title, title
+
+
+def test_nobody_is_asked_to_approve_ddl_that_would_lose_its_variable(dev):
+    with connect(dev) as session:
+        session.rows("SET @n = 3")
+        assert "variables" in str(session.query("CREATE TABLE kept AS SELECT @n AS n").error)
+    assert not dev.pending()

@@ -11,6 +11,7 @@ ADDRESS = "jane.roe@example.org"
 HARMLESS = {
     "promote": "(who int, OUT n int) BEGIN UPDATE members SET tier = 2 WHERE id = who; SELECT count(*) INTO n FROM members WHERE tier = 2; END",
     "enrol": "(who int, code text) INSERT INTO members (id, tier, ssn) VALUES (who, 1, code)",
+    "gather": "() CREATE TEMPORARY TABLE IF NOT EXISTS gathered AS SELECT id FROM tickets WHERE id = 7",
     "remarks": "() SELECT title FROM tickets WHERE id = 500",
     "as_caller": "(wants_code int) SQL SECURITY INVOKER IF wants_code THEN SELECT ssn FROM members; ELSE SELECT tier FROM members WHERE id = 3; END IF",
 }
@@ -71,13 +72,14 @@ def call(dev, who, statement, *more):
 def test_a_rule_is_enough_without_masks(dev):
     for name in *REVEALING, "quoted":
         assert SSN.search(str(call(dev, "ADMIN", f"CALL {name}()").ok().rows)), name
-    assert 'Action::"Call"' in str(call(dev, "ADMIN", "CALL unlisted").error)
+    assert "no rule permits the procedure app.unlisted" in str(call(dev, "ADMIN", "CALL unlisted").error)
     assert call(dev, "ADMIN", "CALL unlistéd").error.number == 1227
 
 
 def test_a_masked_principal_calls_procedures_that_read_no_masked_column(dev):
     reply, result = call(dev, "DEVELOPER", "CALL app.promote((SELECT min(id) FROM members), @n)", "SELECT @n")
     assert not reply.error and result == [("1",)]
+    assert call(dev, "DEVELOPER", "CALL gather()", "SELECT * FROM gathered")[1] == [("7",)]
     call(dev, "DEVELOPER", "CALL enrol(99, '123-45-6789')").ok()
 
     [(remark,)] = call(dev, "DEVELOPER", "CALL remarks()").ok().rows

@@ -30,6 +30,9 @@ SCHEMA = [
     "CREATE TRIGGER pass_on AFTER INSERT ON history FOR EACH ROW INSERT INTO second SET a = NEW.a, b = NEW.b",
     "CREATE TRIGGER calls AFTER DELETE ON staff FOR EACH ROW BEGIN CALL keep(OLD.id, OLD.salary); INSERT INTO entries VALUES (OLD.id, OLD.salary); END",
     "CREATE TRIGGER keeps AFTER INSERT ON keeper FOR EACH ROW SET @kept = (SELECT max(salary) FROM staff)",
+    "CREATE TABLE desks (id int PRIMARY KEY, n int)",
+    "INSERT INTO desks VALUES (1, 0)",
+    "CREATE TRIGGER counts AFTER UPDATE ON desks FOR EACH ROW CALL keep(NEW.id + 100, 0)",
     "CREATE FUNCTION add_keeper() RETURNS int MODIFIES SQL DATA BEGIN INSERT INTO keeper VALUES (0, 0); RETURN 1; END",
     *(f"CREATE TABLE keeper{number} (a int)" for number in range(len(KEEPING_BODIES))),
     *(f"CREATE TRIGGER keeps{number} BEFORE INSERT ON keeper{number} FOR EACH ROW {body}" for number, body in enumerate(KEEPING_BODIES)),
@@ -87,3 +90,10 @@ def test_a_trigger_that_leaves_a_masked_value_in_the_session_needs_a_rule(dev):
     apply_policy(dev, '@id("keeps") permit (principal, action == Action::"Call", resource == Function::"app/app/keeps");')
     with connect(dev) as dana:
         dana.rows(insert)
+
+
+def test_a_trigger_that_calls_a_procedure_holds_no_write(dev):
+    for who in "ADMIN", "DEVELOPER":
+        with connect(dev, who) as session:
+            assert session.query("UPDATE desks SET n = n + 1 WHERE id = 1").ok().changed_rows == 1
+    assert direct(dev, "DELETE FROM called WHERE a = 101", "SELECT row_count()") == [("2",)]

@@ -14,6 +14,7 @@ VIEWS = {
     "computed": "SELECT m.id, concat(m.ssn, '/', t.title) AS code, t.title FROM members m LEFT JOIN tiers t ON t.id = m.tier",
     "renamed (id, code)": "SELECT id + 100, upper(ssn) FROM members",
     "sorted": "SELECT tier AS id, max(ssn) AS code, count(ssn) AS n FROM members GROUP BY tier HAVING n > 1 ORDER BY tier DESC",
+    "rolled_up": "SELECT coalesce(tier, 9) AS id, max(ssn) AS code, count(*) AS n FROM members GROUP BY tier WITH ROLLUP",
     "total": "SELECT count(*) AS id, max(ssn) AS code FROM members",
     "nested": "SELECT p.id, lower(c.code) AS code FROM plain p JOIN computed c USING (id) WHERE c.title <> 'gold'",
     "united": "SELECT id, upper(ssn) AS code FROM members UNION ALL SELECT id + 100, title FROM tiers",
@@ -27,6 +28,7 @@ REFUSED = {
     "grouped": ("SELECT count(*) AS id FROM members GROUP BY left(ssn, 2)", "members.ssn is masked for you"),
     "first_three": ("SELECT id, ssn FROM members ORDER BY ssn LIMIT 3", "members.ssn is masked for you"),
     "last_three": ("SELECT id, concat(ssn) AS code FROM members ORDER BY 2 DESC LIMIT 3", "members.ssn is masked for you"),
+    "by_code": ("SELECT id FROM (SELECT id, ssn FROM members ORDER BY ssn LIMIT 9) d", "members.ssn is masked for you"),
     "by_account": ("SELECT id, ssn FROM members WHERE current_user() LIKE 'app@%'", "it depends on the current account"),
 }
 SCHEMA = [
@@ -37,6 +39,8 @@ SCHEMA = [
     *(f"CREATE VIEW {name} AS {query}" for name, query in VIEWS.items()),
     *(f"CREATE VIEW {name} AS {query}" for name, (query, _) in REFUSED.items()),
     "CREATE VIEW measured AS SELECT t.id, m.ssn, length(m.ssn) AS size FROM tiers t LEFT JOIN members m ON m.id = t.id AND t.id = 1",
+    "CREATE VIEW alphabet AS SELECT id, concat(ssn) AS code FROM members ORDER BY code",
+    "CREATE VIEW first_two AS SELECT * FROM alphabet LIMIT 2",
     "CREATE VIEW indexed AS SELECT id FROM members",
 ]
 
@@ -61,6 +65,10 @@ def test_each_view_has_the_servers_rows_with_masks(dev):
 
         assert dana.rows("SELECT * FROM measured ORDER BY id") == [("1", MASK, None), ("2", None, None)]
 
+        assert len(dana.rows("SELECT * FROM alphabet LIMIT 2")) == len(dana.rows("SELECT id FROM alphabet ORDER BY id LIMIT 2")) == 2
+
+        assert b"\x03app\x01x\x05plain" in dana.query("SELECT id FROM plain x").columns[0], "the original table"
+
         dana.rows("USE information_schema")
         assert dana.rows("SELECT a.code, b.code FROM app.plain a JOIN app.nested b USING (id) WHERE id = 2") == [(MASK, MASK)]
 
@@ -68,6 +76,7 @@ def test_each_view_has_the_servers_rows_with_masks(dev):
 def test_what_would_be_a_wrong_answer_is_refused_with_its_reason(dev):
     cases = [(f"SELECT count(*) FROM {name}", reason) for name, (_, reason) in REFUSED.items()] + [
         *((f"SELECT id FROM {view} WHERE code LIKE '59%'", "members.ssn is masked for you") for view in ("plain", "computed", "nested", "derived", "united")),
+        *((query, "members.ssn is masked for you") for query in ("SELECT id FROM alphabet LIMIT 2", "SELECT * FROM first_two")),
         (" UNION ALL ".join(["SELECT id FROM nested"] * 100), "exceeds a limit"),
         ("SELECT * FROM plain FOR UPDATE", "locking clause"),
         ("UPDATE plain SET id = 99 WHERE id = 1", "has masked columns"),

@@ -16,7 +16,8 @@ use crate::syntax::tokens::{ObjectName, before};
 /// The most tokens of stored code that one search reads.
 const BODY_TOKENS_MAX: usize = 400_000;
 const DEFINITION_VERBS: [&str; 5] = ["alter", "create", "drop", "rename", "truncate"];
-const HIDDEN_BODY: &str = "it runs code whose body Writ cannot read";
+const HIDDEN_BODY: &str =
+    "it runs code that is unknown, in Oracle's syntax, or hidden from the main login";
 
 /// The use of a table or a view by one statement of stored code.
 pub(crate) struct CodeRead<'a> {
@@ -35,6 +36,8 @@ pub(crate) struct CodeSearch<'a> {
     /// The first reason why `reads` may be incomplete.
     pub(crate) gap: Option<&'static str>,
     pub(crate) has_ddl: bool,
+    /// The schema and the name of each temporary table that the code may create.
+    pub(crate) temporary_tables: Vec<(String, String)>,
     /// True if the code can leave a value in its session, such as in a user variable.
     pub(crate) changes_session: bool,
     /// The routines that remain to be searched. The flag is true if the calling code has the caller's privileges.
@@ -156,6 +159,7 @@ impl<'a> CodeSearch<'a> {
             self.has_ddl |= DEFINITION_VERBS.contains(&tokens.keyword(at));
             self.changes_session |= statement.changes_session_at(at);
             self.gap = self.gap.or_else(|| statement.describe_gap(at));
+            self.temporary_tables.extend(statement.temporary_table_created_at(at, catalog));
             if let Some(name) = tokens.object_name(at) {
                 tables.extend(self.resolve_name(&name, statement, catalog));
             }
@@ -236,6 +240,22 @@ impl<'a> CodeSearch<'a> {
 impl BodyStatement<'_> {
     fn has_any(&self, words: &[&str]) -> bool {
         (0..self.tokens.len()).any(|at| words.contains(&self.tokens.keyword(at)))
+    }
+
+    fn temporary_table_created_at(
+        &self,
+        at: usize,
+        catalog: &MysqlCatalog,
+    ) -> Option<(String, String)> {
+        let tokens = &self.tokens;
+        if !tokens.has_keywords(at, &["temporary", "table"]) || tokens.keyword(before(at)) == "drop"
+        {
+            return None;
+        }
+
+        let name = tokens.object_name(tokens.skip_phrase(at + 2, &["if", "not", "exists"]))?;
+        let schema = name.schema.as_deref().unwrap_or(self.default_schema);
+        Some((catalog.normalize_name(schema), catalog.normalize_name(&name.name)))
     }
 
     /// Describes the construct at `at` if it can read what no name in the body shows.

@@ -114,8 +114,8 @@ pub struct DiscardedData {
 /// The effects of a statement on its own session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SessionEffects {
-    /// The temporary table that it creates.
-    pub creates: Option<(String, String)>,
+    /// The temporary tables that it creates, or that its procedure may create.
+    pub creates: Vec<(String, String)>,
     /// The temporary tables that it drops.
     pub drops: Vec<(String, String)>,
     /// True if it names a user variable.

@@ -24,7 +24,8 @@ pub struct MissingBody {
 }
 
 fn may_be_inexact(row: &TextRow) -> bool {
-    row.last().is_some_and(|text| text.contains(['\'', '"', '?']))
+    // MySQL lists a view that has WITH ROLLUP with calls of its internal functions.
+    row.last().is_some_and(|text| text.contains(['\'', '"', '?']) || text.contains("rollup_"))
 }
 
 impl ExactBodies {

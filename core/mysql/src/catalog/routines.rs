@@ -42,6 +42,10 @@ impl MysqlRoutine {
         }
     }
 
+    pub(crate) fn body(&self) -> &str {
+        &self.body
+    }
+
     /// Returns true if the body is not known.
     pub(crate) fn is_hidden(&self) -> bool {
         self.body.is_empty()

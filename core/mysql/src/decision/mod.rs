@@ -366,9 +366,13 @@ impl MysqlRequest<'_> {
     /// A statement is opaque if the analysis could not determine what it does. If the cause is a
     /// syntax error or an unknown table, the client gets the SQLSTATE that MySQL's tools expect.
     fn refine_denial(&self, facts: &StatementFacts, decision: &mut Decision) -> SqlState {
-        // A principal that acts for itself is told how to ask for approval of an untrusted call.
+        if is_denied_as_opaque(decision) {
+            reword_for_stored_code(facts, decision);
+        }
+
+        // A principal that acts for itself is told how to ask for approval of an untrusted call. No approval lifts a mask.
         let acts_for_itself = self.policy.subject.actor.chain.is_empty();
-        if acts_for_itself && has_untrusted_call(facts) {
+        if acts_for_itself && has_untrusted_call(facts) && masking_obstacle(facts).is_none() {
             suggest_approval_comment(decision);
         }
 
@@ -430,6 +434,31 @@ fn unapproved_effects(
         changes_privileges: changes_privileges && !may_grant,
         is_unbounded: facts.kinds.contains(&K::Server),
     })
+}
+
+/// Replaces the words of a denial that assume a function, or a statement that the client could change.
+fn reword_for_stored_code(facts: &StatementFacts, decision: &mut Decision) {
+    let Verdict::Deny(denial) = &mut decision.verdict else { return };
+    let is_call = facts.kinds.contains(&StatementKind::Call);
+    if is_call && let Some(reason) = masking_obstacle(facts) {
+        denial.reason = reason.detail().to_owned();
+        denial.next_step = "ask for unmasked access, or query the tables yourself".to_owned();
+        return;
+    }
+
+    let [OpaqueReason::UntrustedFunction(name)] = Vec::from_iter(&facts.opaque)[..] else { return };
+    if !facts.functions.contains(name) {
+        denial.reason = format!("the trigger {name} could leave a masked value in your session");
+    } else if is_call {
+        denial.reason = format!("no rule permits the procedure {name}");
+    } else {
+        return;
+    }
+    denial.next_step = "ask a policy author to permit Action::\"Call\" on it".to_owned();
+}
+
+fn masking_obstacle(facts: &StatementFacts) -> Option<&OpaqueReason> {
+    facts.opaque.iter().find(|reason| matches!(reason, OpaqueReason::Rewrite(_)))
 }
 
 fn unknown_table_denial(name: &str) -> Denial {

@@ -47,6 +47,8 @@ struct RowComparisons {
     has_distinct_wildcard: bool,
     /// The queries whose order chooses their rows.
     limited_queries: BTreeSet<u32>,
+    /// The queries with `ORDER BY`.
+    sorted_queries: BTreeSet<u32>,
     /// True for `UNION`, `EXCEPT` and `INTERSECT`, which all compare rows except for `UNION ALL`.
     has_set_operator: bool,
     has_comparing_set_operator: bool,
@@ -117,6 +119,9 @@ impl RowComparisons {
                 (_, "limit" | "fetch") => {
                     comparisons.limited_queries.insert(query);
                 }
+                (_, "order") => {
+                    comparisons.sorted_queries.insert(query);
+                }
                 (_, "into") if tokens.kind(at + 1) == TokenKind::UserVariable => {
                     comparisons.fills_variable = true;
                 }
@@ -154,6 +159,16 @@ impl StatementMasker<'_, '_> {
             let Some(masks) = self.masks_of(used.table) else { continue };
             if let Some(view) = self.replacement_of(used.table) {
                 computed.extend(view.computed_on.iter().cloned());
+
+                // The first rows of a view that sorts by a mask are any rows, and only a mask in the result shows that.
+                let query = used.reference.query;
+                let RowComparisons { limited_queries, sorted_queries, .. } = &search.comparisons;
+                let takes_first_rows =
+                    limited_queries.contains(&query) && !sorted_queries.contains(&query);
+                let shows_mask = used.columns.iter().any(|column| masks.contains_key(column));
+                if takes_first_rows && (self.is_view_definition || !shows_mask) {
+                    computed.extend(view.sorted_by.clone());
+                }
             }
 
             // This cache says which lists of the statement contain the current table's primary key,

@@ -301,7 +301,7 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
 
         // The edits are UTF-8, which the server would misread in a latin1 session.
         if analyzer.names.is_latin1 && self.edits.iter().any(|edit| !edit.sql.is_ascii()) {
-            let reason = "a table has a name outside ASCII, so the session must use utf8mb4";
+            let reason = "the definition of a table or a view has characters outside ASCII, so the session must use utf8mb4";
             return Err(OpaqueReason::Rewrite(reason.into()));
         }
         Ok(())

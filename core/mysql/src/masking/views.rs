@@ -15,7 +15,7 @@ use crate::analyzer::{IndirectUse, StatementAnalyzer, tables_behind};
 use crate::catalog::MysqlTable;
 use crate::column_uses::{possible_column, qualifier};
 use crate::syntax::lexer::{ServerVersion, TokenKind, Tokens, tokenize};
-use crate::syntax::scan::{Clause, QueryOutput};
+use crate::syntax::scan::QueryOutput;
 use crate::syntax::tokens::{before, quote_name};
 
 /// The most SQL that can stand for the views of one statement or definition, in bytes. Nested views can double it at each level.
@@ -42,6 +42,8 @@ pub(super) struct MaskedView {
     pub(super) sources: BTreeMap<String, ColumnRef>,
     /// The masked columns that determine the view's rows.
     pub(super) computed_on: Vec<ColumnRef>,
+    /// A masked column by which the view sorts its rows.
+    pub(super) sorted_by: Option<ColumnRef>,
     pub(super) approvable: Vec<OpaqueReason>,
 }
 
@@ -146,6 +148,7 @@ impl MaskedViews {
             masks: TableMasks::new(),
             sources: BTreeMap::new(),
             computed_on: masker.columns_determining_rows(&lists, &aliases)?,
+            sorted_by: masker.masked_sort_column(&lists, &aliases),
             approvable: std::mem::take(&mut masker.approvable),
         };
 
@@ -385,21 +388,24 @@ impl StatementMasker<'_, '_> {
         aliases: &BTreeMap<String, MaskSource>,
     ) -> Result<Vec<ColumnRef>, String> {
         let StatementAnalyzer { tokens, catalog, names, .. } = self.analyzer;
-        let mut columns = Vec::new();
         let mut edits = Vec::new();
-        for (index, item) in lists.iter().flat_map(|list| list.iter().enumerate()) {
+        for item in lists.iter().flatten().filter(|item| !item.is_reused_subquery(tokens)) {
             let mut selected = Vec::new();
-            for (at, source) in self.masked_values(item, aliases) {
+            for (at, _) in self.masked_values(item, aliases) {
                 let start = if qualifier(tokens, at).is_some() { at - 2 } else { at };
                 selected.push(tokens.text(start..at + 1));
-                if self.chooses_rows_by_position(index + 1) {
-                    columns.push(source.column);
-                }
             }
-            if !selected.is_empty() && !item.is_reused_subquery(tokens) {
+            if !selected.is_empty() {
                 let sql = format!(" {} ", selected.join(", "));
                 edits.push(Edit { range: tokens.span(item.value.clone()), sql });
             }
+        }
+
+        // If the result shows a mask, its order matters only with a limit.
+        let order_at = tokens.find_keyword(0..tokens.len(), &["order"]);
+        let limit_at = tokens.find_keyword(0..tokens.len(), &["limit", "fetch"]);
+        if !edits.is_empty() && order_at < limit_at {
+            edits.push(Edit { range: tokens.span(order_at..limit_at), sql: String::new() });
         }
 
         let is_latin1 = false;
@@ -410,18 +416,42 @@ impl StatementMasker<'_, '_> {
 
         let mut masker = StatementMasker::new(&analyzer, self.masks, self.views);
         masker.is_view_definition = true;
-        columns.extend(masker.computed_columns());
+        let mut columns = masker.computed_columns();
+
+        if limit_at < tokens.len() {
+            columns.extend(self.masked_sort_column(lists, aliases));
+        }
         Ok(columns)
     }
 
-    /// Returns true if the definition has `ORDER BY position` and a limit.
-    fn chooses_rows_by_position(&self, position: usize) -> bool {
-        let StatementAnalyzer { tokens, scan, .. } = self.analyzer;
-        let is_sort_key = |at: usize| {
-            scan.place(at).clause == Clause::OrderBy
-                && tokens.text(at..at + 1) == position.to_string()
+    /// Returns a masked column by which a definition sorts its result: by its name, or by an item's alias or position.
+    /// Without `ORDER BY`, the order can be that of a nested view.
+    fn masked_sort_column(
+        &self,
+        lists: &[Vec<SelectItem>],
+        aliases: &BTreeMap<String, MaskSource>,
+    ) -> Option<ColumnRef> {
+        let StatementAnalyzer { tokens, tables, .. } = self.analyzer;
+        let order_at = tokens.find_keyword(0..tokens.len(), &["order"]);
+        if order_at == tokens.len() {
+            return tables
+                .iter()
+                .find_map(|used| self.replacement_of(used.table)?.sorted_by.clone());
+        }
+        let keys = order_at..tokens.find_keyword(order_at..tokens.len(), &["limit", "fetch"]);
+
+        let is_sort_key = |(index, item): &(usize, &SelectItem)| {
+            keys.clone().any(|at| {
+                let is_alias =
+                    tokens.identifier(at).is_some_and(|it| it.eq_ignore_ascii_case(&item.alias));
+                (is_alias && qualifier(tokens, at).is_none())
+                    || tokens.text(at..at + 1) == (index + 1).to_string()
+            })
         };
-        let has_limit = (0..tokens.len()).any(|at| matches!(tokens.keyword(at), "limit" | "fetch"));
-        has_limit && (0..tokens.len()).any(is_sort_key)
+        let sorted_items =
+            lists.iter().flat_map(|list| list.iter().enumerate()).filter(is_sort_key);
+        let mut positions =
+            sorted_items.flat_map(|(_, item)| item.value.clone()).chain(keys.clone());
+        Some(positions.find_map(|at| self.masked_value_at(at, aliases))?.column)
     }
 }

@@ -1,6 +1,6 @@
 //! Reads `CALL`. A rule can permit a procedure by its name, as it can a function.
 
-use writ_model::facts::SessionEffect;
+use writ_model::facts::{SessionEffect, ValueRetention};
 use writ_model::{RelationUse, StatementKind};
 
 use super::ReadResult;
@@ -47,6 +47,10 @@ impl StatementAnalyzer<'_> {
         if search.has_ddl || search.gap.is_some() {
             self.facts.session.insert(SessionEffect::Definitions);
         }
+        if search.changes_session || !search.temporary_tables.is_empty() {
+            self.facts.rows.retention = ValueRetention::Kept;
+        }
+        self.session.creates.clone_from(&search.temporary_tables);
         self.procedure = Some((qualified, search));
         Ok(())
     }

@@ -268,7 +268,7 @@ impl<'a> StatementAnalyzer<'a> {
         if self.tokens.keyword(1) == "or" {
             self.session.drops.push(full_name.clone());
         }
-        self.session.creates = Some(full_name);
+        self.session.creates.push(full_name);
         self.facts.rows.retention = ValueRetention::Kept;
         Ok(())
     }

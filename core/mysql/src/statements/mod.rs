@@ -68,10 +68,10 @@ fn record_session_state_uses(analyzer: &mut StatementAnalyzer<'_>) {
     let has_user_variable = count_tokens(analyzer.tokens, TokenKind::UserVariable) > 0;
     let has_system_variable = count_tokens(analyzer.tokens, TokenKind::SystemVariable) > 0;
 
-    // In DDL and in GRANT, the host of an account looks like a variable.
+    // In GRANT, and in DDL that can have a definer, the host of an account looks like a variable.
     let is_grant = analyzer.facts.kinds.contains(&StatementKind::Grant);
-    let is_ddl = !analyzer.facts.ddl.kinds.is_empty();
-    analyzer.session.uses_variables = has_user_variable && !is_ddl && !is_grant;
+    let may_have_definer = analyzer.facts.ddl.kinds.iter().any(|kind| kind != "table");
+    analyzer.session.uses_variables = has_user_variable && !may_have_definer && !is_grant;
 
     // The body of stored code reads nothing until it runs.
     let calls_session_function = analyzer.facts.functions.iter().any(|function| {

@@ -147,7 +147,8 @@ const STORED_CODE_KINDS: [&str; 5] = ["event", "function", "package", "procedure
 /// The forms of `SHOW` that show only counters and positions.
 const SHOWN_COUNTERS: [&str; 4] = ["status", "open", "master", "binary"];
 /// The other forms of `SHOW` that show the server's activity. They can quote statements and rows.
-const SHOWN_ACTIVITY: [&str; 5] = ["processlist", "engine", "replica", "slave", "replicas"];
+const SHOWN_ACTIVITY: [&str; 6] =
+    ["processlist", "engine", "replica", "slave", "replicas", "slaves"];
 
 impl StatementAnalyzer<'_> {
     pub(super) fn read_transaction(&mut self) -> ReadResult {
@@ -266,7 +267,7 @@ impl StatementAnalyzer<'_> {
     /// subject. Fails for a subject that is not known.
     pub(super) fn read_show(&mut self) -> ReadResult {
         let tokens = self.tokens;
-        let modifiers = ["full", "extended", "session", "local", "global", "storage"];
+        let modifiers = ["full", "extended", "session", "local", "global", "storage", "all"];
         let subject_at = tokens.skip_keywords(1, &modifiers);
 
         // Only the grants of the session's own account are shown.
@@ -332,7 +333,9 @@ impl StatementAnalyzer<'_> {
         let subject = tokens.keyword(at);
         if subject == "processlist" && tokens.len() == at + 1 {
             self.shows_process_list = true;
-        } else if matches!(subject, "replica" | "slave") && tokens.keyword(at + 1) == "status" {
+        } else if matches!(subject, "replica" | "slave" | "replicas" | "slaves")
+            && tokens.keyword(at + 1) == "status"
+        {
             self.shows_replica_status = true;
         } else {
             self.server_data = Some(format!("SHOW {}", subject.to_uppercase()));

@@ -6,9 +6,9 @@ use std::ops::Range;
 use writ_model::{RelationUse, StatementFacts, StatementKind};
 
 use crate::analyzer::{merge_use, relation_use};
-use crate::catalog::{MysqlCatalog, MysqlTable};
+use crate::catalog::{MysqlCatalog, MysqlTable, RoutineKind};
 use crate::syntax::lexer::{Tokens, tokenize};
-use crate::syntax::tokens::before;
+use crate::syntax::tokens::{ObjectName, before};
 
 /// The kinds of change that a statement makes to a table.
 type ChangeKinds = BTreeSet<StatementKind>;
@@ -25,6 +25,8 @@ pub(super) struct TriggerChange<'a> {
 pub(super) struct TriggerEffects<'a> {
     /// The schema and the name of each trigger.
     fired: BTreeSet<(&'a str, &'a str)>,
+    /// The addresses of the procedures that were read.
+    called: BTreeSet<usize>,
     /// The tables to which rows are only added.
     pub(super) inserts: BTreeSet<RelationUse>,
     pub(super) changes: Vec<TriggerChange<'a>>,
@@ -60,6 +62,10 @@ impl<'a> TriggerEffects<'a> {
             self.may_outlast_rollback = true;
             return;
         };
+
+        for at in (0..tokens.len()).filter(|at| tokens.keyword(*at) == "call") {
+            self.read_procedure(tokens.object_name(at + 1), schema, catalog);
+        }
         let Some(writes) = find_writes(&tokens, schema, catalog) else {
             self.may_outlast_rollback = true;
             return;
@@ -80,6 +86,32 @@ impl<'a> TriggerEffects<'a> {
 
             // The write fires the target's own triggers.
             self.collect(target, &kinds, catalog);
+        }
+    }
+
+    /// Records the writes of the procedure that a body calls.
+    fn read_procedure(
+        &mut self,
+        name: Option<ObjectName>,
+        default_schema: &str,
+        catalog: &'a MysqlCatalog,
+    ) {
+        const PROCEDURES_MAX: usize = 64;
+        let procedure = name.and_then(|name| {
+            catalog.routine(
+                name.schema.as_deref().unwrap_or(default_schema),
+                &name.name,
+                RoutineKind::Procedure,
+            )
+        });
+
+        match procedure {
+            Some(procedure) if self.called.len() < PROCEDURES_MAX => {
+                if self.called.insert(std::ptr::from_ref(procedure).addr()) {
+                    self.read_body(procedure.body(), &procedure.schema, catalog);
+                }
+            }
+            Some(_) | None => self.may_outlast_rollback = true,
         }
     }
 
@@ -125,10 +157,6 @@ fn find_writes<'a>(
 
     let mut writes = Vec::new();
     for at in 0..tokens.len() {
-        // A procedure can write any table.
-        if tokens.keyword(at) == "call" {
-            return None;
-        }
         let Some((target_tokens, kinds)) = read_change_head(tokens, at) else { continue };
 
         // Without a known target, the change writes a table that the catalog lacks.

@@ -335,7 +335,7 @@ impl MysqlSession {
         self.server.update_table_locks(run);
 
         let effects = &run.decision.session;
-        if effects.creates.is_some() || !effects.drops.is_empty() {
+        if !effects.creates.is_empty() || !effects.drops.is_empty() {
             self.server.update_temporary_tables(run);
             self.gate.note_names_changed();
         }

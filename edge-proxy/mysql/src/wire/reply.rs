@@ -315,7 +315,8 @@ pub(crate) fn restore_original_table(
     let alias = fields.counted()?;
     let original_table = fields.counted()?;
     let (schema, table) = tables.get(std::str::from_utf8(alias).ok()?)?;
-    if catalog != b"def" || original_table != alias {
+    // MySQL names the innermost alias of a view's definition.
+    if catalog != b"def" || original_table.is_empty() {
         return None;
     }
 
