@@ -6,3 +6,4 @@ mod lexer;
 mod masking;
 mod shop;
 mod split;
+mod stored_code;

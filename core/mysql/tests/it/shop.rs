@@ -8,7 +8,7 @@ use writ_mysql::catalog::{MysqlCatalog, TextRow};
 use writ_mysql::{NameScope, StatementAnalysis, analyze};
 
 /// Parses rows that are separated by semicolons, with `|` between their values. Each starts with the schema `shop`.
-fn rows(text: &str) -> Vec<TextRow> {
+pub(crate) fn rows(text: &str) -> Vec<TextRow> {
     let row = |line: &str| {
         ["shop"].into_iter().chain(line.trim().split('|')).map(str::to_owned).collect()
     };
