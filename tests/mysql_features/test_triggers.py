@@ -32,7 +32,7 @@ SCHEMA = [
     "CREATE TRIGGER keeps AFTER INSERT ON keeper FOR EACH ROW SET @kept = (SELECT max(salary) FROM staff)",
     "CREATE TABLE desks (id int PRIMARY KEY, n int)",
     "INSERT INTO desks VALUES (1, 0)",
-    "CREATE TRIGGER counts AFTER UPDATE ON desks FOR EACH ROW CALL keep(NEW.id + 100, 0)",
+    "CREATE TRIGGER counts AFTER UPDATE ON desks FOR EACH ROW BEGIN CALL keep(NEW.id + 100, 0); UPDATE entries SET a = 0 WHERE a < 0; END",
     "CREATE FUNCTION add_keeper() RETURNS int MODIFIES SQL DATA BEGIN INSERT INTO keeper VALUES (0, 0); RETURN 1; END",
     *(f"CREATE TABLE keeper{number} (a int)" for number in range(len(KEEPING_BODIES))),
     *(f"CREATE TRIGGER keeps{number} BEFORE INSERT ON keeper{number} FOR EACH ROW {body}" for number, body in enumerate(KEEPING_BODIES)),
@@ -92,7 +92,7 @@ def test_a_trigger_that_leaves_a_masked_value_in_the_session_needs_a_rule(dev):
         dana.rows(insert)
 
 
-def test_a_trigger_that_calls_a_procedure_holds_no_write(dev):
+def test_a_trigger_that_uses_a_procedure_or_a_view_holds_no_write(dev):
     for who in "ADMIN", "DEVELOPER":
         with connect(dev, who) as session:
             assert session.query("UPDATE desks SET n = n + 1 WHERE id = 1").ok().changed_rows == 1

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use writ_model::{RelationUse, StatementFacts, StatementKind};
+use writ_model::{ColumnMasks, RelationUse, StatementFacts, StatementKind};
 
 use crate::analyzer::{merge_use, relation_use};
 use crate::catalog::{MysqlCatalog, MysqlTable, RoutineKind};
@@ -71,6 +71,9 @@ impl<'a> TriggerEffects<'a> {
             return;
         };
 
+        let named_tables = tables_named_in(&tokens, 0..tokens.len(), schema, catalog);
+        let names_view = named_tables.iter().any(|table| table.definition.is_some());
+
         for (target, kinds) in writes {
             self.may_outlast_rollback |= !target.is_transactional;
 
@@ -80,7 +83,11 @@ impl<'a> TriggerEffects<'a> {
                 self.inserts.insert(indirect_write(target));
             } else {
                 let deletes = kinds.contains(&StatementKind::Delete);
-                let assigned = assigned_names(&tokens);
+                let mut assigned = assigned_names(&tokens);
+                // A view can give any name to a column.
+                if names_view && !assigned.is_empty() {
+                    assigned.extend(target.column_names());
+                }
                 self.changes.push(TriggerChange { table: target, deletes, assigned });
             }
 
@@ -164,11 +171,27 @@ fn find_writes<'a>(
         if targets.is_empty() {
             return None;
         }
-        for table in targets {
-            writes.push((table, kinds.iter().copied().collect()));
+        for target in targets {
+            for table in tables_behind_target(target, catalog)? {
+                writes.push((table, kinds.iter().copied().collect()));
+            }
         }
     }
     Some(writes)
+}
+
+/// Returns `target`, or the tables that it reads if it is a view. Returns `None` if those are not known.
+fn tables_behind_target<'a>(
+    target: &'a MysqlTable,
+    catalog: &'a MysqlCatalog,
+) -> Option<Vec<&'a MysqlTable>> {
+    if target.definition.is_none() {
+        return Some(vec![target]);
+    }
+
+    let facts = crate::analyze_view(target, catalog, &ColumnMasks::default()).facts;
+    let tables = facts.reads.iter().filter_map(|read| catalog.table(&read.schema, &read.name));
+    facts.opaque.is_empty().then(|| tables.filter(|table| table.definition.is_none()).collect())
 }
 
 /// Returns every table of the catalog whose name is among the tokens in `range`.
