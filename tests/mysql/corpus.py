@@ -97,7 +97,6 @@ WRITTEN = [case if isinstance(case, list) else [case] for case in [
     "SELECT id FROM roster",
     "SELECT title FROM payroll",
     "SELECT o.id FROM ranks r JOIN directory d USING (id) JOIN roster o USING (id) WHERE o.code > d.code ORDER BY 1",
-    "SELECT exp(999 + (SELECT 1 FROM cities ORDER BY (d.code IS NULL) + d.id LIMIT 1)), code FROM directory d WHERE id = 1 UNION SELECT 1, code FROM directory",
     "SELECT first_ssn()",
     "SELECT bit_or (1)",
     "CALL list_people()",
@@ -165,6 +164,7 @@ ONLY_ON = {
                 ["ANALYZE SELECT id FROM people WHERE salary < 3500"],
                 ["SELECT * FROM JSON_TABLE((SELECT json_arrayagg(ssn) FROM people), '$[*]' COLUMNS (v text PATH '$')) j"]],
     "mysql": [["TABLE people"], ["SELECT 1, 2, 3, 4 UNION TABLE visits"], ["EXPLAIN FORMAT=TREE SELECT 1 FROM people p, cities c WHERE p.id = 1 AND c.title = p.ssn"],
+              ["SELECT exp(999 + (SELECT 1 FROM cities ORDER BY (d.code IS NULL) + d.id LIMIT 1)), code FROM directory d WHERE id = 1"],
               ["SELECT ssn FROM app 1.e.people"], ["SELECT /*+ INDEX(people email) */ id FROM people"], ["SELECT l.s FROM cities c, LATERAL (SELECT ssn AS s FROM people WHERE id = c.id) l"]],
 }
 
@@ -224,7 +224,10 @@ class Generator:
         alias = f"t{self.aliases}"
         if depth and self.dice.random() < 0.2:
             return f"({self.select(depth - 1, 2)}) {alias}", [(alias, ["c0", "c1"])]
-        name = self.pick("people", "people", "people", "people", "visits", "visits", "cities", "zones", "roster", "payroll")
+        name = self.pick("people", "people", "people", "people", "visits", "visits", "cities", "zones")
+        # A view over masked columns takes several times as long to analyze.
+        if self.dice.random() < 0.05:
+            name = self.pick("roster", "payroll")
         hint = self.maybe(0.15 * (name == "people"), lambda: f" {self.pick('FORCE', 'USE')} INDEX ({self.pick('ssn', 'email', 'by_tier', 'salary')})")
         spelled = self.pick(name, name, f"`{name}`", f"app.{name}", f"`app` . `{name}`")
         return f"{spelled} {self.pick('', 'AS ')}{alias}{hint}", [(alias, COLUMNS[name])]

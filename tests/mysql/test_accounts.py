@@ -146,14 +146,14 @@ def test_a_trigger_that_reads_a_masked_column_cannot_signal_its_value(dev, serve
 
     with connect(dev) as dana:
         until("the harmless message", lambda: "out of stock" in str(dana.query("INSERT INTO plain_rows VALUES (1)").error))
-        assert "app.signals_reading is not known to be harmless" in str(dana.query("INSERT INTO reading_rows VALUES (1)").error)
+        assert "the trigger app.signals_reading could leave a masked value" in str(dana.query("INSERT INTO reading_rows VALUES (1)").error)
 
     path = dev.work / "signals.cedar"
     path.write_text('@id("signals") permit (principal, action == Action::"Call", resource) when { resource.name like "signals_*" };', encoding="utf-8")
     dev.writ("policy", "apply", path, token="ADMIN")
 
     with connect(dev) as dana:
-        until("the rule", lambda: "not known to be harmless" not in str(dana.query("INSERT INTO reading_rows VALUES (1)").error))
+        until("the rule", lambda: "could leave a masked value" not in str(dana.query("INSERT INTO reading_rows VALUES (1)").error))
         error = str(dana.query("INSERT INTO reading_rows VALUES (1)").error)
         assert "the message is hidden" in error and "113-17" not in error, error
         assert "113-17" not in str(dana.rows("SHOW WARNINGS"))
