@@ -79,8 +79,10 @@ impl Policies {
             |evaluator, principals, tally| {
                 // An unknown function makes a statement opaque, which means that its effects are
                 // unknown. If policy permits the function by name, that reason is removed.
+                let reasons_before = facts.opaque.len();
                 let facts = &calls::authorize_calls(evaluator, principals, subject, facts, tally)?;
-                let required = required_permissions(subject, facts)
+                let has_permitted_routine = facts.opaque.len() < reasons_before;
+                let required = required_permissions(subject, facts, has_permitted_routine)
                     .map_err(|error| denial_from_build_error(&error))?;
                 let without_approval = permissions_to_skip_approval(subject, facts)
                     .map_err(|error| denial_from_build_error(&error))?;
@@ -334,6 +336,7 @@ impl RequiredPermission {
 fn required_permissions(
     subject: &PolicySubject<'_>,
     facts: &StatementFacts,
+    has_permitted_routine: bool,
 ) -> Result<Vec<RequiredPermission>, BuildError> {
     use StatementKind as K;
     let database = database_uid(subject)?;
@@ -344,9 +347,9 @@ fn required_permissions(
         permissions.push(RequiredPermission::new("Administer", database.clone()));
     }
 
-    // These kinds are opaque even where the analysis gave no reason (E2). A named procedure is authorized like a function.
-    let calls_unnamed_procedure = has_any_kind(&[K::Call]) && facts.functions.is_empty();
-    if !facts.opaque.is_empty() || has_any_kind(&[K::Unknown, K::Do]) || calls_unnamed_procedure {
+    // These kinds are opaque even where the analysis gave no reason (E2). A rule can permit a procedure, as it can a function.
+    let is_opaque_call = has_any_kind(&[K::Call]) && !has_permitted_routine;
+    if !facts.opaque.is_empty() || has_any_kind(&[K::Unknown, K::Do]) || is_opaque_call {
         permissions.push(RequiredPermission::new("RunOpaque", database.clone()));
     }
 
