@@ -445,6 +445,7 @@ impl AppComponents {
         // mistaken for a reply to this one.
         let now_micros = u64::try_from((self.clock)().0).unwrap_or(0);
         let connections = Arc::new(EdgeConnections::new(now_micros));
+        self.spawn(Arc::clone(&connections).follow_leadership(Arc::clone(&self.leader)));
 
         let publisher = Arc::new(ConfigPublisher::new(Arc::clone(&self.keys)));
         self.spawn(Arc::clone(&publisher).run(self.leader.watch_state()));

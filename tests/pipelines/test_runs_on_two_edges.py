@@ -2,6 +2,7 @@
 
 import re
 import signal
+import time
 
 import pytest
 
@@ -74,11 +75,13 @@ def test_a_first_read_fails_while_an_edge_is_paused_but_not_while_it_is_down(sho
                 assert re.match("1105|58000", error) and "edge-2" in error, error
             run.execute("SELECT count(salary) FROM staff")
         finally:
+            lost_at = time.monotonic()
             edge.process.kill()
             edge.process.wait()
 
         try:
             [(salary,)] = until("the read", lambda: run.connect().run(READ).rows)
+            assert time.monotonic() - lost_at > 10, "an edge that is only cut off lets the run write for that long"
         finally:
             edge.start()
 

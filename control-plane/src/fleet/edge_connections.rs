@@ -4,13 +4,15 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use writ_model::EdgeId;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
+
+use crate::leader::LeaderHandle;
 
 /// Timeout for an edge's reply.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,6 +33,10 @@ struct EdgeConnectionsState {
     /// from another.
     senders: BTreeMap<EdgeId, BTreeMap<u64, mpsc::Sender<Box<ToEdge>>>>,
     queries: HashMap<u64, OutstandingQuery>,
+    /// The time at which each edge last lost a connection to this node.
+    lost_at: BTreeMap<EdgeId, Instant>,
+    /// The time at which this node last became the leader. Until then, an edge may have reached another node.
+    leader_since: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -58,6 +64,7 @@ pub(crate) struct EdgeConnectionGuard {
 impl Drop for EdgeConnectionGuard {
     fn drop(&mut self) {
         let mut open = self.connections.open.lock();
+        open.lost_at.insert(self.edge.clone(), Instant::now());
         if let Some(of_edge) = open.senders.get_mut(&self.edge) {
             of_edge.remove(&self.number);
             if of_edge.is_empty() {
@@ -109,6 +116,23 @@ impl EdgeConnections {
     /// Returns true if any process of `edge` is subscribed to this node.
     pub(crate) fn is_connected(&self, edge: &EdgeId) -> bool {
         self.open.lock().senders.contains_key(edge)
+    }
+
+    /// Returns true if `edge`, which is not connected, may have heard from the control plane within `period`.
+    pub(crate) fn may_be_lost_within(&self, edge: &EdgeId, period: Duration) -> bool {
+        let open = self.open.lock();
+        let Some(leader_since) = open.leader_since else { return true };
+        open.lost_at.get(edge).into_iter().chain([&leader_since]).any(|at| at.elapsed() <= period)
+    }
+
+    /// Notes each time that this node becomes the leader.
+    pub(crate) async fn follow_leadership(self: Arc<Self>, leader: Arc<LeaderHandle>) {
+        loop {
+            leader.wait_until_leader().await;
+            self.open.lock().leader_since = Some(Instant::now());
+            leader.wait_until_not_leader().await;
+            self.open.lock().leader_since = None;
+        }
     }
 
     /// Delivers the reply of `edge` to query `number`. Ignores replies to queries that were not

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::DurationMs;
 use crate::approval::impact::display_name;
 use crate::delegation::untrusted_text::is_text_trust_tag;
 use crate::ids::{ColumnRef, Tag};
@@ -20,6 +21,9 @@ pub const OBSERVED_EXPOSURE_RULE: &str = "observe.exposure";
 
 /// The rule that the record of a write names if it was refused because some edge might not have masked its target.
 pub const UNPUBLISHED_RULE: &str = "flow.unpublished";
+
+/// The longest time without the control plane for which an edge lets a run write. A keepalive arrives at least every four seconds.
+pub const RUN_CONTACT_AGE_MAX: DurationMs = DurationMs::from_seconds(10);
 
 /// Returns true if a column that is filled from a column with this tag inherits the tag.
 #[must_use]

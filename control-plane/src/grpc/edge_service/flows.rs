@@ -8,7 +8,7 @@ use tonic::Status;
 use writ_control_core::databases::DatabaseCommand;
 use writ_control_core::{ActorName, Command, ControlState, NodeKind};
 use writ_model::config::StaleConfigAction;
-use writ_model::flow::ColumnFlow;
+use writ_model::flow::{ColumnFlow, RUN_CONTACT_AGE_MAX};
 use writ_model::{DatabaseName, DelegationId, EdgeId, EnvironmentName, Epoch, Timestamp};
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
@@ -39,14 +39,14 @@ impl FlowPublisher<'_> {
     pub(super) async fn publish(&self, request: v1::PublishFlowsRequest) -> Result<(), Status> {
         let v1::PublishFlowsRequest { database, flows, principal, are_decided, reading_run } =
             request;
-        let deadline = Instant::now() + EDGE_WAIT_MAX;
         if !reading_run.is_empty() {
-            self.share_run_usage(&parse_id("run", &reading_run)?, deadline).await?;
+            self.share_run_usage(&parse_id("run", &reading_run)?).await?;
         }
         if flows.is_empty() {
             return Ok(());
         }
 
+        let deadline = Instant::now() + EDGE_WAIT_MAX;
         let database: DatabaseName = parse_id("database", &database)?;
         let principal = parse_id("principal", &principal)?;
         let flows: Vec<ColumnFlow> = flows.into_iter().map(to_model).collect::<Result<_, _>>()?;
@@ -85,8 +85,8 @@ impl FlowPublisher<'_> {
 
     /// Waits until every connected edge has saved what `run` has read and created, through whichever edge.
     ///
-    /// An edge that is down gets those counts when it connects. Waiting for it would stop every job that reads sensitive data.
-    async fn share_run_usage(&self, run: &DelegationId, deadline: Instant) -> Result<(), Status> {
+    /// An edge that is down gets those counts when it connects. It is awaited only until it refuses the writes of runs.
+    async fn share_run_usage(&self, run: &DelegationId) -> Result<(), Status> {
         let Some(environment) = &self.caller.enrolled.environment else {
             return Err(Status::permission_denied("only an edge serves runs"));
         };
@@ -97,6 +97,7 @@ impl FlowPublisher<'_> {
         let edges: Vec<&EdgeId> = nodes.map(|(name, _)| name).collect();
 
         // The first round collects the counts, and the second distributes them.
+        let deadline = Instant::now() + EDGE_WAIT_MAX;
         for _ in 0..2 {
             let usage = self.fleet.usage_of_run(environment, run.as_str());
             let request = v1::RunUsage { number: 0, run: run.to_string(), usage: Some(usage) };
@@ -120,21 +121,25 @@ impl FlowPublisher<'_> {
         deadline: Instant,
     ) -> Result<(), Status> {
         let make_query = |number| ToEdge::RunUsage(v1::RunUsage { number, ..request.clone() });
+        let serving_time = Duration::from_millis(RUN_CONTACT_AGE_MAX.0);
 
-        // The caller has the new counts, so it must answer.
-        while *edge == self.caller.name || self.connections.is_connected(edge) {
-            let problem = self.connections.query_edge(edge, make_query).await.problem;
-            if problem.is_empty() {
-                break;
+        loop {
+            // The caller has the new counts, so it must answer.
+            let must_answer = *edge == self.caller.name || self.connections.is_connected(edge);
+            if !must_answer && !self.connections.may_be_lost_within(edge, serving_time) {
+                return Ok(());
             }
-            if Instant::now() >= deadline {
+
+            if self.connections.query_edge(edge, make_query).await.problem.is_empty() {
+                return Ok(());
+            }
+            if must_answer && Instant::now() >= deadline {
                 return Err(Status::failed_precondition(format!(
                     "the edge {edge} has not confirmed it; restart that edge, or stop it"
                 )));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(())
     }
 
     async fn submit(&self, actor: ActorName, command: DatabaseCommand) -> Result<(), Status> {

@@ -2,6 +2,7 @@
 //! for too long.
 
 use writ_model::config::{EdgeConfig, StaleConfigAction};
+use writ_model::flow::RUN_CONTACT_AGE_MAX;
 use writ_model::{Decision, Denial, DurationMs, Epoch, StatementFacts, StatementKind, Timestamp};
 use writ_policy::session::builtin_denial;
 
@@ -10,9 +11,6 @@ use crate::ConnectingClient;
 
 /// The maximum age of the catalog that statements are decided against. The catalog is checked every second.
 pub const CATALOG_AGE_MAX: DurationMs = DurationMs::from_seconds(30);
-
-/// The longest time without the control plane for which a run may write. A keepalive arrives at least every four seconds.
-const RUN_CONTACT_AGE_MAX: DurationMs = DurationMs::from_seconds(10);
 
 /// The refusal of a statement because of one stale input.
 pub(crate) struct StaleRefusal {

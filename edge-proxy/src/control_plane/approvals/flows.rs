@@ -1,10 +1,15 @@
 //! Asks the control plane to tag the columns that a statement is about to fill with sensitive data (E12).
 
+use std::time::Duration;
+
 use writ_audit::SessionProfile;
 use writ_enforcement::{ApprovalUpdate, FlowPublication};
 use writ_proto::v1;
 
-use super::{ApprovalClient, ApprovalNotifier, call_rpc_with_text_error};
+use super::{ApprovalClient, ApprovalNotifier, call_within, grpc_error_text};
+
+/// The timeout of the call. The control plane can wait ten seconds for an edge that it has lost, and five for the others.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl ApprovalClient {
     /// Publishes flows in the background, and tells the session once every edge has them, or why that has failed.
@@ -29,7 +34,10 @@ impl ApprovalClient {
         let client = self.client();
         self.runtime.spawn(async move {
             let result = match client {
-                Ok(mut client) => call_rpc_with_text_error(client.publish_flows(request)).await,
+                Ok(mut client) => {
+                    let call = client.publish_flows(request);
+                    call_within(PUBLISH_TIMEOUT, call).await.map_err(grpc_error_text)
+                }
                 Err(reason) => Err(reason),
             };
             notifier.notify(ApprovalUpdate::FlowsPublished(result.map(drop)));
