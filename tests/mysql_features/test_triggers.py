@@ -59,6 +59,8 @@ def test_a_trigger_needs_no_rule_and_its_copies_are_masked(dev):
         assert floor == "2" and SECRET not in copy
         assert [(updated_at,)] == direct(dev, "SELECT updated_at FROM staff WHERE id = 1")
 
+    assert "filled from app.staff." in dev.writ("databases", "classify", "app", "app.history.b", token="ADMIN").stdout
+
 
 def test_a_copy_keeps_its_tag_after_the_trigger_is_dropped(dev):
     direct(dev, "DROP TRIGGER pass_on", "CREATE TABLE later (id int)")

@@ -53,6 +53,20 @@ def test_a_table_that_is_replaced_after_a_branch_has_ended_is_new(shop):
     assert shop.masked_columns(table) == [1]
 
 
+def test_a_loop_passes_a_tag_to_an_earlier_statement(shop):
+    table = f"looped_{next(NAMES)}"
+    steps = f"INSERT INTO {table} VALUES (v, b, 0); {{set}} b = a; SELECT salary INTO a FROM staff WHERE id = 1; {{set}} v = v + 1"
+    create = f"CREATE TABLE {table} (id int, n int, other int)"
+    if shop.is_mysql:
+        body = f"DECLARE a, b int; {create}; WHILE v < 4 DO {steps.format(set='SET')}; END WHILE"
+    else:
+        body = f"DECLARE a int; b int; BEGIN {create}; WHILE v < 4 LOOP {steps.format(set='')}; END LOOP; END"
+
+    shop.run_pipeline(f"CALL {create_procedure(shop, body)}(1)")
+    assert has_secret(shop.direct(f"SELECT * FROM {table}")), "control"
+    assert not has_secret(shop.analyst_reads(f"SELECT * FROM {table}"))
+
+
 def test_a_runs_own_columns_are_masked_however_it_fills_them(shop):
     older = shop.create_table(1)
 

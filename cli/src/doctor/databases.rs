@@ -107,7 +107,7 @@ async fn check_roles(
     };
     if !roles.main_login_problems.is_empty() {
         let fix = format!(
-            "Give {} all privileges on your own databases WITH GRANT OPTION, and none on the server.",
+            "Give {} all privileges on your own databases WITH GRANT OPTION. Grant what it lacks, and revoke its other privileges on the server.",
             database.username
         );
         report.warn(ROLE_CHECK, describe_problems(&name, &roles.main_login_problems), fix);

@@ -1,4 +1,5 @@
-//! Holds stored code that may copy sensitive data with SQL that it computes. No tag could follow such a copy (E12).
+//! Holds stored code that may copy sensitive data with SQL that it computes, or that the edge cannot read. No tag could follow
+//! such a copy (E12).
 
 use std::collections::BTreeSet;
 
@@ -28,19 +29,26 @@ impl FlowTrace<'_> {
             is_inherited_tag(&entry.tag) && is_named(relation) && (selects_all || is_named(column))
         });
         if let Some(entry) = found {
-            self.untraceable_copy.get_or_insert_with(|| entry.column.clone());
+            let ColumnRef { schema, relation, column } = &entry.column;
+            self.untraceable_copy.get_or_insert(format!(
+                "its computed SQL may copy {schema}.{relation}.{column} into a table that would not be masked; \
+                 with constant SQL, the copy gets its tags and needs no approval"
+            ));
+        }
+    }
+
+    /// Records that the statement runs a routine whose body cannot be traced. `remedy` says how to make it readable.
+    pub fn note_unreadable_routine(&mut self, name: &str, remedy: &str) {
+        if self.context.sensitive.list().iter().any(|entry| is_inherited_tag(&entry.tag)) {
+            self.untraceable_copy.get_or_insert(format!(
+                "Writ cannot read the routine {name}, which may copy sensitive data into a table that would not be masked; {remedy}"
+            ));
         }
     }
 }
 
 /// Holds a statement that policy allows. `terms` has the approvers.
-pub(super) fn hold_untraceable_copy(source: &ColumnRef, terms: HoldTerms, decision: &mut Decision) {
-    let ColumnRef { schema, relation, column } = source;
-    let reason = format!(
-        "its computed SQL may copy {schema}.{relation}.{column} into a table that would not be masked; \
-         with constant SQL, the copy gets its tags and needs no approval"
-    );
-
+pub(super) fn hold_untraceable_copy(reason: String, terms: HoldTerms, decision: &mut Decision) {
     decision.strict = true;
     decision.rules = UNTRACEABLE_COPY_RULE.parse().into_iter().collect();
     decision.verdict = Verdict::Hold(HoldTerms { reason, ..terms });

@@ -1,5 +1,7 @@
 //! Resolves column names against the tables that a query and its outer queries read.
 
+use std::collections::BTreeMap;
+
 use super::rows::{Row, Sources};
 use writ_model::flow::is_same_column_name;
 
@@ -42,6 +44,17 @@ impl Scope {
         if let Some(level) = self.levels.last_mut() {
             level.push(entry);
         }
+    }
+
+    /// Returns the sources that each name of the innermost level has. Names without any are left out.
+    #[must_use]
+    pub fn innermost_sources(&self) -> BTreeMap<String, Sources> {
+        let mut by_name: BTreeMap<String, Sources> = BTreeMap::new();
+        for entry in self.levels.last().into_iter().flatten() {
+            by_name.entry(entry.alias.clone()).or_default().add(&entry.row.all_sources());
+        }
+        by_name.retain(|_, sources| !sources.is_empty());
+        by_name
     }
 
     /// Returns the row that `alias.*` stands for, or `None` if no table has that alias.

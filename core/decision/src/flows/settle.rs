@@ -32,8 +32,8 @@ pub struct StatementFlows {
     pub exposures: Vec<ColumnFlow>,
     /// The renames that would give a column that is masked for the principal a name that is known as harmless.
     unmasking_renames: Vec<ColumnFlow>,
-    /// A sensitive column that the statement's stored code may copy with computed SQL.
-    untraceable_copy: Option<ColumnRef>,
+    /// The reason why the statement's stored code may copy sensitive data into an unknown table.
+    untraceable_copy: Option<String>,
     /// All flows of the statement, for the audit log.
     pub lineage: BTreeSet<(FlowKind, ColumnFlow)>,
     /// The tags of the values that the session's run or deployment receives unmasked.
@@ -261,11 +261,11 @@ pub fn hold_exposures(policy: &PolicyContext<'_>, flows: &StatementFlows, decisi
 
     if flows.exposures.is_empty() {
         // A deployment's copies are found by their values when it ends.
-        if let Some(source) = &flows.untraceable_copy
+        if let Some(reason) = &flows.untraceable_copy
             && decision.verdict == Verdict::Allow
             && !(is_deployment || is_observed)
         {
-            hold_untraceable_copy(source, terms, decision);
+            hold_untraceable_copy(reason.clone(), terms, decision);
         }
         return;
     }

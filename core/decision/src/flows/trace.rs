@@ -144,8 +144,8 @@ pub struct FlowTrace<'a> {
     pub(super) returned: Sources,
     /// True if the same SQL with other literals could return sensitive values.
     pub(super) depends_on_literal: bool,
-    /// A sensitive column that computed SQL may copy into an unknown table.
-    pub(super) untraceable_copy: Option<ColumnRef>,
+    /// The reason why stored code may copy sensitive data into an unknown table.
+    pub(super) untraceable_copy: Option<String>,
 }
 
 impl<'a> FlowTrace<'a> {
@@ -177,6 +177,12 @@ impl<'a> FlowTrace<'a> {
         let mut sources = self.context.sources_read_by(self.context.facts, ValueForm::Masked);
         sources.add(&self.context.session.all_sources());
         sources
+    }
+
+    /// Returns the number of pairs of a column and a source that were stored so far.
+    #[must_use]
+    pub fn count_stored_flows(&self) -> usize {
+        self.stored.values().map(|stored| stored.sources.iter().count()).sum()
     }
 
     /// Returns `Some(true)` if the query string has created or changed the table, and `Some(false)` if it has dropped it.

@@ -1,6 +1,7 @@
 //! The limited roles of a database: one for each set of readable columns, read-only or writing (E9, ADR 29).
 
 mod access;
+mod mask_sources;
 mod planning;
 mod requests;
 
@@ -11,6 +12,7 @@ use writ_model::digest::DigestBuilder;
 use writ_model::limited_role::RoleSettings;
 
 pub use access::{ColumnAccess, MaskEvaluator};
+pub use mask_sources::derived_masks;
 pub use planning::{PlannedRole, RolePlanner, TooManyRoles};
 pub use requests::{
     AdministratorLogin, DerivedMask, ROLES_APPLICATION_NAME, RoleAction, RoleProblem, RoleReport,

@@ -66,7 +66,7 @@ impl ExactBodies {
         self.0.insert(missing.listed, text.unwrap_or_default());
     }
 
-    /// Puts the exact texts into `listing`, and forgets those that it no longer has. A text that is not known becomes empty,
+    /// Puts the exact texts into `listing`, and forgets those that it no longer has. An unknown definition becomes empty,
     /// like that of a hidden object. A view also keeps its listed query.
     pub fn apply(&mut self, listing: &mut CatalogListing) {
         let mut known = std::mem::take(&mut self.0);

@@ -24,9 +24,13 @@ pub(crate) struct RoutineParameter {
 #[derive(Debug)]
 pub(crate) struct MysqlRoutine {
     pub(crate) schema: String,
+    /// The name. It is empty for a trigger.
+    pub(crate) name: String,
     pub(crate) parameters: Vec<RoutineParameter>,
     /// True for `SQL SECURITY INVOKER`.
     pub(crate) runs_as_invoker: bool,
+    /// True if the server lists the routine without its body, because the main login may not see that.
+    pub(crate) is_body_denied: bool,
     /// The body. It is empty if the edge's account may not see it, or if the edge cannot read its syntax.
     body: String,
 }
@@ -36,8 +40,10 @@ impl MysqlRoutine {
     pub(crate) fn without_parameters(schema: &str, body: &str) -> Self {
         Self {
             schema: schema.to_owned(),
+            name: String::new(),
             parameters: Vec::new(),
             runs_as_invoker: false,
+            is_body_denied: body.is_empty(),
             body: body.to_owned(),
         }
     }
@@ -137,6 +143,14 @@ impl MysqlCatalog {
         self.routines.get(&(self.normalize_name(schema), name.to_lowercase(), kind))
     }
 
+    /// Returns the privilege that the main login needs to see the body of every routine, or `None` if it sees them all.
+    #[must_use]
+    pub fn missing_routine_privilege(&self) -> Option<&'static str> {
+        let privilege =
+            if self.version.is_mariadb { "SELECT ON mysql.proc" } else { "SHOW_ROUTINE ON *.*" };
+        self.routines.values().any(|routine| routine.is_body_denied).then_some(privilege)
+    }
+
     /// Returns the reason why a call is opaque. The server ignores accents in the name, so no rule can permit another spelling.
     pub(crate) fn reason_for_call(
         &self,
@@ -154,11 +168,13 @@ impl MysqlCatalog {
     /// Adds the rows of `information_schema.routines` and `information_schema.parameters`.
     pub(super) fn add_routines(&mut self, routines: &[TextRow], parameters: &[TextRow]) {
         for row in routines {
-            let [schema, _, _, security, sql_mode, body] = row.as_slice() else { continue };
+            let [schema, name, _, security, sql_mode, listed] = row.as_slice() else { continue };
             let Some(key) = self.routine_key(row) else { continue };
 
-            let body = body_in_default_mode(body, sql_mode, self.version).unwrap_or_default();
+            let body = body_in_default_mode(listed, sql_mode, self.version).unwrap_or_default();
             let mut routine = MysqlRoutine::without_parameters(schema, &body);
+            routine.name.clone_from(name);
+            routine.is_body_denied = listed.is_empty();
             routine.runs_as_invoker = security == "INVOKER";
             self.routines.insert(key, routine);
         }

@@ -63,6 +63,18 @@ pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
     analyzer.facts.rows.is_unmeasurable = analyzer.facts.uncounted_changes;
 }
 
+/// Returns true if the statement defines an event whose schedule has a user variable. The server evaluates that at once.
+fn has_variable_in_schedule(analyzer: &StatementAnalyzer<'_>) -> bool {
+    let tokens = analyzer.tokens;
+    if !analyzer.facts.ddl.kinds.contains("event") {
+        return false;
+    }
+
+    let start = tokens.find_keyword(0..tokens.len(), &["schedule"]);
+    let end = tokens.find_keyword(start..tokens.len(), &["do"]);
+    (start..end).any(|at| tokens.kind(at) == TokenKind::UserVariable)
+}
+
 /// Records whether the statement uses variables or other values of its session.
 fn record_session_state_uses(analyzer: &mut StatementAnalyzer<'_>) {
     let has_user_variable = count_tokens(analyzer.tokens, TokenKind::UserVariable) > 0;
@@ -71,7 +83,8 @@ fn record_session_state_uses(analyzer: &mut StatementAnalyzer<'_>) {
     // In GRANT, and in DDL that can have a definer, the host of an account looks like a variable.
     let is_grant = analyzer.facts.kinds.contains(&StatementKind::Grant);
     let may_have_definer = analyzer.facts.ddl.kinds.iter().any(|kind| kind != "table");
-    analyzer.session.uses_variables = has_user_variable && !may_have_definer && !is_grant;
+    analyzer.session.uses_variables =
+        (has_user_variable && !may_have_definer && !is_grant) || has_variable_in_schedule(analyzer);
 
     // The body of stored code reads nothing until it runs.
     let calls_session_function = analyzer.facts.functions.iter().any(|function| {

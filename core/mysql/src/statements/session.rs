@@ -306,9 +306,13 @@ impl StatementAnalyzer<'_> {
         }
 
         // A limited account may not see stored code or replication, so the main login shows them. A filter could
-        // call a function, and must not run there.
-        let shows_code = matches!(subject, "triggers" | "events")
-            || (subject == "create" && STORED_CODE_KINDS.contains(&tokens.keyword(subject_at + 1)));
+        // call a function, and must not run there. Nor may the main login show the routines of other applications.
+        let shows_definition =
+            subject == "create" && STORED_CODE_KINDS.contains(&tokens.keyword(subject_at + 1));
+        let schema = tokens.object_name(subject_at + 2).and_then(|name| name.schema);
+        let is_in_own_database = schema.is_none_or(|it| self.catalog.has_schema(&it));
+        let shows_code =
+            matches!(subject, "triggers" | "events") || (shows_definition && is_in_own_database);
         self.session.is_description = where_at.is_none();
         self.session.describes_on_main_login =
             (shows_code || self.shows_replica_status) && self.session.is_description;

@@ -4,7 +4,6 @@
 //! now. A [`RolePlan`] compares the two. A [`SchemaInspector`] finds the stored code that fails under the roles.
 
 mod failures;
-mod mask_sources;
 mod needs;
 mod plan;
 mod privileges;
@@ -14,7 +13,6 @@ mod schema_objects;
 mod sessions;
 mod setup;
 
-pub use mask_sources::derived_masks;
 pub(crate) use needs::own_search_path;
 pub use plan::{RelationRepair, RoleAccess, RolePlan, map_role_plans};
 pub use privileges::{

@@ -188,7 +188,9 @@ impl<'a> FlowTracer<'a> {
         let texts = routine.statements();
         let statements: Vec<Tokens> =
             texts.iter().filter_map(|sql| self.tokenize_stored_sql(sql)).collect();
-        self.has_gaps |= routine.is_hidden() || statements.len() < texts.len();
+        if routine.is_hidden() || statements.len() < texts.len() {
+            self.note_unreadable_routine(routine);
+        }
         let has_loop =
             statements.iter().any(|it| it.find_keyword(0..it.len(), &LOOP_WORDS) < it.len());
 
@@ -218,6 +220,23 @@ impl<'a> FlowTracer<'a> {
         self.inserted = outer_inserted;
         self.database = outer_database;
         self.calls.pop().unwrap_or_default()
+    }
+
+    fn note_unreadable_routine(&mut self, routine: &MysqlRoutine) {
+        self.has_gaps = true;
+
+        // Without such a reason, the statement calls a built-in function of the same name.
+        if self.trace.context.facts.opaque.is_empty() {
+            return;
+        }
+        let remedy = match self.catalog.missing_routine_privilege() {
+            Some(privilege) if routine.is_body_denied => {
+                format!("a DBA can make it readable by granting {privilege} to the main login")
+            }
+            Some(_) | None => "define it again without the SQL modes ORACLE and MSSQL".to_owned(),
+        };
+        let name = format!("{}.{}", routine.schema, routine.name);
+        self.trace.note_unreadable_routine(&name, &remedy);
     }
 
     /// Records that the current routine runs SQL that it has computed, probably from the literals in its body.

@@ -8,6 +8,9 @@ use crate::syntax_tree::limits::check_and_estimate_depth;
 use crate::syntax_tree::nodes::plpgsql_do_block_body;
 use crate::syntax_tree::parse;
 
+/// The most times that a body with a loop is traced.
+const LOOP_PASSES_MAX: usize = 4;
+
 /// A token with its text.
 #[derive(Clone, Copy)]
 struct Word<'a> {
@@ -144,17 +147,36 @@ impl FlowTracer<'_> {
     pub(super) fn trace_block_text(&mut self, body: &str) {
         let Some(words) = scan_words(body) else { return };
 
-        // The variables are the outermost level of the scope.
-        self.scope.enter();
-        let mut fetchable = Vec::new();
-        let is_call_conditional = self.trace.is_conditional;
-        let mut open_branches = 0_usize;
-
         let mut executes =
             words.split(ends_statement).filter_map(|it| split_before_any_token(it, &[T::Execute]));
         if executes.any(|(_, execute)| has_computed_target(execute)) {
             self.trace.note_computed_sql(&join_constants(&words));
         }
+
+        // The variables are the outermost level of the scope.
+        self.scope.enter();
+        let mut fetchable = Vec::new();
+
+        // A loop can pass a value to an earlier statement, so the body is repeated while values reach new places.
+        let has_loop = words.iter().any(|word| word.text.eq_ignore_ascii_case("loop"));
+        for pass in 0..LOOP_PASSES_MAX {
+            let variables = self.scope.innermost_sources();
+            let flow_count = self.trace.count_stored_flows();
+            self.trace_block_pass(&words, pass == 0, &mut fetchable);
+
+            let is_settled = self.scope.innermost_sources() == variables
+                && self.trace.count_stored_flows() == flow_count;
+            if !has_loop || is_settled {
+                break;
+            }
+        }
+        self.scope.leave();
+    }
+
+    /// Traces each statement of a body once. DDL counts only in the first pass, because a repeated swap would undo itself.
+    fn trace_block_pass(&mut self, words: &[Word<'_>], is_first: bool, fetchable: &mut Vec<Row>) {
+        let is_call_conditional = self.trace.is_conditional;
+        let mut open_branches = 0_usize;
 
         for statement in words.split(ends_statement) {
             open_branches = open_branches.saturating_add_signed(count_opened_branches(statement));
@@ -168,11 +190,12 @@ impl FlowTracer<'_> {
             let expanded_words = expanded.as_deref().and_then(scan_words);
 
             for statement in expanded_words.as_deref().unwrap_or(statement).split(ends_statement) {
-                self.trace_block_statement(statement, &mut fetchable);
+                if is_first || !is_definition(statement) {
+                    self.trace_block_statement(statement, fetchable);
+                }
             }
         }
         self.trace.is_conditional = is_call_conditional;
-        self.scope.leave();
     }
 
     /// Traces one PL/pgSQL statement. `fetchable` has the results of all earlier queries, because any may be a cursor's.
@@ -229,6 +252,11 @@ impl FlowTracer<'_> {
             self.scope.add_record(variable, Row::unknown(row.sources_at(position)));
         }
     }
+}
+
+fn is_definition(statement: &[Word<'_>]) -> bool {
+    let verb = split_before_sql(statement).and_then(|(_, sql)| sql.first());
+    verb.is_some_and(|word| matches!(word.token, T::Create | T::Alter | T::Drop))
 }
 
 /// Returns the number of IF and CASE statements that begin before a statement's SQL, or -1 for the end of one.

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use writ_decision::limited_roles::{
     LimitedRole, PlannedRole, RoleAction, RoleProblem, RoleReport, RoleRequest, RoleSetupError,
+    derived_masks,
 };
 use writ_edge_mysql::MysqlDatabaseState;
 use writ_edge_mysql::accounts::AccountGrants;
 use writ_model::config::PolicyFile;
+use writ_model::lineage::generated_columns;
 
 use super::server::{AccountServer, reset_statement};
 use crate::database::registry::served::refresh_database;
@@ -27,9 +29,12 @@ impl RoleManager for MysqlDatabase {
         &self,
         request: RoleRequest,
     ) -> Result<RoleReport, RoleSetupError> {
-        // On MySQL, only generated columns derive masks, and their definitions show that.
         if request.action == RoleAction::ListDerivedMasks {
-            return Ok(RoleReport::default());
+            let tables = &self.current_state()?.tables;
+            let catalog = &tables.catalog.shared;
+            let derived = generated_columns(catalog.implicit_code());
+            let derived_masks = derived_masks(catalog, tables.sensitive.list(), derived);
+            return Ok(RoleReport { derived_masks, ..RoleReport::default() });
         }
 
         let grants_once = matches!(request.action, RoleAction::Script | RoleAction::Apply);
@@ -247,6 +252,21 @@ impl MysqlDatabase {
 
         report.notes.extend(notes);
         self.check_main_login(server, report);
+
+        // The set-up does not grant this privilege, because it also covers the server's other databases.
+        if let Some(privilege) = state.tables.catalog.missing_routine_privilege() {
+            let main_login = &self.database().username;
+            let description = format!(
+                "lacks {privilege}, so calls of the routines that other accounts have defined need an approval"
+            );
+            report.notes.push(format!("{main_login} {description}"));
+            report.main_login_problems.push(RoleProblem {
+                role: main_login.clone(),
+                kind: "privileges".to_owned(),
+                object: "routines".to_owned(),
+                description,
+            });
+        }
         Ok(())
     }
 

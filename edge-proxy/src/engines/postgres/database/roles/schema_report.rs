@@ -1,11 +1,14 @@
 //! Adds the objects that fail under the roles, and the sources of masks, to the report on a database's roles.
 
-use writ_decision::limited_roles::{DerivedMask, RoleProblem, RoleReport, RoleSetupError};
+use writ_decision::limited_roles::{
+    DerivedMask, RoleProblem, RoleReport, RoleSetupError, derived_masks,
+};
 use writ_edge_postgres::policy_gate::hardening::{
-    RoleAccess, SchemaFindings, SchemaInspector, SchemaObjects, derived_masks,
+    RoleAccess, SchemaFindings, SchemaInspector, SchemaObjects,
 };
 use writ_model::Catalog;
 use writ_model::config::LoginKind;
+use writ_postgres::derived_columns;
 
 use super::setup::RoleSetup;
 use crate::engines::postgres::database::served::PostgresDatabase;
@@ -18,7 +21,13 @@ impl PostgresDatabase {
     /// Returns the masks that columns get from other columns.
     pub(super) async fn list_derived_masks(&self) -> Result<Vec<DerivedMask>, RoleSetupError> {
         let state = self.current_state()?;
-        let list = move || derived_masks(&state.catalog, state.sensitive_columns());
+        let list = move || {
+            derived_masks(
+                &state.catalog,
+                state.sensitive_columns(),
+                derived_columns(&state.catalog),
+            )
+        };
         tokio::task::spawn_blocking(list).await.map_err(RoleSetupError::failed)
     }
 
