@@ -182,8 +182,15 @@ def test_a_dump_has_routines_and_events(dev, server):
 def test_a_result_names_its_original_table(dev):
     def origins(who, protocol):
         with connect(dev, who) as session:
-            columns = getattr(session, protocol)("SELECT m.id, m.tier FROM members m").ok().columns
+            columns = getattr(session, protocol)("SELECT m.id, m.tier, m.ssn FROM members m").ok().columns
             return [tuple(zip(range(6), read_strings(column))) for column in columns]
+
+    def names(who):
+        with connect(dev, who) as session:
+            columns = session.query("SELECT ID, m.Tier, `SSN`, Id AS n FROM members m ORDER BY id").ok().columns
+            return [list(zip(range(5), read_strings(column)))[-1] for column in columns]
+
+    assert names("DEVELOPER") == names("DIRECT")
 
     for protocol in "query", "binary":
         assert origins("DEVELOPER", protocol) == origins("DIRECT", protocol)
@@ -234,3 +241,10 @@ def test_nobody_is_asked_to_approve_ddl_that_would_lose_its_variable(dev):
         session.rows("SET @n = 3")
         assert "variables" in str(session.query("CREATE TABLE kept AS SELECT @n AS n").error)
     assert not dev.pending()
+
+
+def test_nobody_is_asked_to_approve_an_event_whose_schedule_has_a_variable(dev):
+    with connect(dev) as session:
+        session.rows("SET @days = 1")
+        error = str(session.query("CREATE EVENT daily ON SCHEDULE EVERY @days DAY DO DO 1").error)
+        assert "variable" in error and "apr-" not in error, error

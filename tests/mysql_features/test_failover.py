@@ -81,6 +81,11 @@ def test_a_dba_sees_the_lag_of_a_replica_and_no_error_text(pair):
     shown = status("DBA1").ok().rows
     assert "1062" in shown[0] and SECRET not in str(shown) and "binlog" not in str(shown)
 
+    if replica.kind == "mariadb":
+        with connect(dev, "DBA1") as session:
+            [channel] = session.rows("SHOW ALL SLAVES STATUS")
+        assert "1062" in channel and SECRET not in str(channel)
+
 
 def replica_errors(replica):
     """MySQL has the text of a worker's error only here."""

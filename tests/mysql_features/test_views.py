@@ -86,6 +86,10 @@ def test_what_would_be_a_wrong_answer_is_refused_with_its_reason(dev):
         for query, reason in cases:
             assert reason in str(dana.query(query).error), query
 
+        dana.rows("SET collation_connection = utf8mb4_bin")
+        assert "collation_connection is case-sensitive" in str(dana.query("SELECT id FROM nested").error)
+        assert dana.rows("SELECT id FROM plain")
+
 
 def test_a_view_does_not_return_rows_in_the_order_of_a_masked_index(dev):
     in_order = [(str(n),) for n in range(1, MEMBERS + 1)]

@@ -48,14 +48,18 @@ impl SensitiveColumns {
     /// Gives every stored column in `catalog` one tag, so that a trace finds all copies and not only those of sensitive data.
     #[must_use]
     pub fn of_every_column(catalog: &Catalog) -> Self {
-        let Ok(tag) = "any".parse::<Tag>() else { return Self::new(Vec::new()) };
-
-        let mut list = Vec::new();
+        let mut columns = Vec::new();
         for table in catalog.relations().iter().filter(|it| has_own_rows(it.kind)) {
-            let columns = table.columns.iter().map(|column| column_ref(table, &column.name));
-            list.extend(columns.map(|column| ColumnSensitivity::new(column, tag.clone())));
+            columns.extend(table.columns.iter().map(|column| column_ref(table, &column.name)));
         }
-        Self::new(list)
+        Self::of_columns(columns)
+    }
+
+    /// Gives each of `columns` one tag, so that a trace follows exactly those.
+    #[must_use]
+    pub fn of_columns(columns: Vec<ColumnRef>) -> Self {
+        let Ok(tag) = "any".parse::<Tag>() else { return Self::new(Vec::new()) };
+        Self::new(columns.into_iter().map(|it| ColumnSensitivity::new(it, tag.clone())).collect())
     }
 
     /// Adds the columns of `catalog` that outsiders write, and those that are derived from them. They are not masked

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use writ_enforcement::screening::{ValueDetector, redact_found_values};
+use writ_model::ColumnRef;
 
 use crate::wire::parameters::ValueEncoding;
 use crate::wire::reply::{ColumnDefinition, ReplyPart, locate_values};
@@ -21,6 +22,10 @@ pub(crate) struct ScreenedColumns {
     pub(crate) masked_tags: BTreeSet<usize>,
     /// The names of the columns that the statement reads and that need no screening. Every other result column does.
     pub(crate) exempt: BTreeSet<String>,
+    /// The columns that the statement reads and that need screening.
+    pub(crate) sources: Vec<ColumnRef>,
+    /// The positions of the result columns that show one of `sources`, whatever name a derived table or a view gives them.
+    pub(crate) never_exempt: BTreeSet<usize>,
     /// The names of the screened columns that hold JSON.
     pub(crate) json: BTreeSet<String>,
 }
@@ -72,7 +77,10 @@ impl ResultScreen {
         let definition = ColumnDefinition::parse(payload)?;
         let encoding = ValueEncoding::of_type(definition.type_code)?;
         let name = String::from_utf8_lossy(definition.original_name);
-        let is_screened = encoding == ValueEncoding::Text && !self.rules.exempt.contains(&*name);
+        let is_exempt = self.rules.exempt.contains(&*name)
+            && !self.rules.never_exempt.contains(&self.columns.len());
+
+        let is_screened = encoding == ValueEncoding::Text && !is_exempt;
         self.columns.push(ResultColumn {
             encoding,
             is_screened,

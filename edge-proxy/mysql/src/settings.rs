@@ -77,6 +77,10 @@ impl ReaderSettings {
         self.sql_mode.split(',').any(|mode| mode == name)
     }
 
+    pub(crate) fn has_case_sensitive_literals(&self) -> bool {
+        ["binary", "_bin", "_cs"].iter().any(|suffix| self.collation.ends_with(suffix))
+    }
+
     /// Returns true if the server sends text as UTF-8. Without a conversion, a column is assumed to be in that encoding.
     pub(crate) fn has_utf8_results(&self) -> bool {
         !matches!(self.results_charset.as_str(), "ascii" | "latin1")

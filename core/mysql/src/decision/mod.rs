@@ -29,7 +29,7 @@ use writ_model::{
 use writ_policy::session::deployment::DROP_RULE;
 use writ_policy::session::{PolicyContext, builtin_denial};
 
-pub use self::flows::build_catalog;
+pub use self::flows::{build_catalog, result_positions_of};
 pub use self::snapshot::{catalog_snapshot, listing_of_snapshot};
 use crate::catalog::MysqlCatalog;
 use crate::{

@@ -5,6 +5,7 @@ mod changes;
 mod computations;
 mod expressions;
 pub(crate) mod process_list;
+mod result_names;
 mod rewrite_check;
 mod stored_code;
 mod views;
@@ -26,7 +27,6 @@ use crate::column_uses::is_wildcard;
 use crate::syntax::lexer::{TokenKind, Tokens};
 use crate::syntax::scan::{Clause, TableReference};
 use crate::syntax::tokens::quote_name;
-use crate::syntax::words::starts_select_list;
 use crate::{SessionEffects, StatementAnalysis};
 
 /// The column that stands for the server's counters. If it is masked, they are closed.
@@ -43,9 +43,6 @@ const CONNECTIONS_CONDITION: &str = "Variable_name REGEXP '^(Aborted_|Connection
     Slow_queries$|Ssl_|Threads_(cached|connected|created|running)$|Uptime)'";
 /// The column that stands for the server's other data, such as its sessions' SQL. If anything is masked, it is closed.
 pub const SERVER_DATA_COLUMN: (&str, &str, &str) = ("information_schema", "processlist", "info");
-
-/// The longest name of a result column, in bytes.
-const ALIAS_BYTES_MAX: usize = 255;
 
 /// The masks of one table, by the name of the column.
 type TableMasks = BTreeMap<String, ColumnMask>;
@@ -617,45 +614,6 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
                 && self.analyzer.scan.place(at).clause != Clause::TableName
             {
                 self.edits.push(Edit { range: tokens.span(at..at + 2), sql: " ".to_owned() });
-            }
-        }
-    }
-
-    /// Returns the tokens of the select list after the `SELECT` at `at`.
-    fn select_list_after(&self, at: usize) -> Range<usize> {
-        let StatementAnalyzer { tokens, scan, .. } = self.analyzer;
-        let query = scan.place(at).query;
-        let is_in_list = |at: usize| {
-            let place = scan.place(at);
-            place.clause == Clause::SelectList && place.query == query
-        };
-
-        let start = (at + 1..).find(|at| !starts_select_list(tokens.keyword(*at))).unwrap_or(at);
-        let end = tokens.top_level(start..tokens.len()).find(|at| !is_in_list(*at));
-        start..end.unwrap_or(tokens.len())
-    }
-
-    /// Keeps the edits from changing the names of result columns. The server names a column without
-    /// an alias after its SQL, so each edited one gets its original SQL as an alias.
-    fn keep_result_names(&mut self) {
-        let tokens = self.analyzer.tokens;
-        if self.edits.is_empty() || tokens.keyword(0) != "select" {
-            return;
-        }
-
-        for item in tokens.split_at_commas(self.select_list_after(0)) {
-            // An alias never ends with a parenthesis and is never a number.
-            let last_token = tokens.kind(item.end - 1);
-            let has_no_alias = matches!(last_token, TokenKind::Symbol(b')') | TokenKind::Number);
-            let span = tokens.span(item.clone());
-            let is_edited = self.edits.iter().any(|edit| span.contains(&edit.range.start));
-
-            if has_no_alias && is_edited {
-                let to_ascii = |c: char| if c.is_ascii() && c != '\0' { c } else { '?' };
-                let alias: String =
-                    tokens.text(item).chars().map(to_ascii).take(ALIAS_BYTES_MAX).collect();
-                let sql = format!(" AS {} ", quote_name(alias.trim_end()));
-                self.edits.push(Edit { range: span.end..span.end, sql });
             }
         }
     }

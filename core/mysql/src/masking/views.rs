@@ -211,6 +211,9 @@ fn exact_definition(
     if (0..tokens.len()).any(is_converted) {
         return Err("it has a literal in another character set".to_owned());
     }
+    if session.has_case_sensitive_literals && definition.contains('\'') {
+        return Err("it has a literal, and this session's collation_connection is case-sensitive, unlike the view's".to_owned());
+    }
     if session.reads_empty_string_as_null && definition.contains("''") {
         return Err(
             "it has an empty string, which this session's SQL mode reads as NULL".to_owned()

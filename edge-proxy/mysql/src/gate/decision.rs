@@ -18,7 +18,7 @@ use writ_enforcement::screening::{
 use writ_enforcement::{EngineDecision, StatementDecision, TouchedColumn};
 use writ_model::approval::impact::{WriteCause, WrittenTable};
 use writ_model::{Column, ColumnRef, Decision, Relation, RelationUse, StatementKind};
-use writ_mysql::decision::{MysqlOutcome, MysqlRequest};
+use writ_mysql::decision::{MysqlOutcome, MysqlRequest, result_positions_of};
 use writ_mysql::{SessionEffects, StatementAnalysis};
 use writ_policy::session::PolicyContext;
 
@@ -135,7 +135,27 @@ pub(super) fn screening_of(
     if screening.masked_tags.is_empty() {
         return None;
     }
+    screening.sources = screened_columns;
     Some(screening)
+}
+
+/// Takes the exemptions from the result columns to which a derived table or a view may have given an exempt name.
+fn screen_renamed_columns(
+    mut screening: ScreenedColumns,
+    analysis: &StatementAnalysis,
+    request: &MysqlRequest<'_>,
+) -> ScreenedColumns {
+    let has_exact_origins = analysis.column_flows.is_some();
+    if has_exact_origins || screening.exempt.is_empty() {
+        return screening;
+    }
+
+    let catalog = &request.database.catalog;
+    match result_positions_of(&screening.sources, analysis, catalog, request.names) {
+        Some(positions) => screening.never_exempt = positions,
+        None => screening.exempt.clear(),
+    }
+    screening
 }
 
 /// Returns true if the values of `column` must be screened. Only text and JSON can be.
@@ -288,6 +308,7 @@ impl MysqlDecision {
         }
         let has_mask_literal = has_literal_with_mask(&analysis, &insertable_masks);
 
+        let screening = details.screening.map(|it| screen_renamed_columns(it, &analysis, request));
         let disclosure = indexed.and_then(|scope| plan_disclosures(scope, &analysis, request));
         // A "measured" statement has its changed rows counted and checked before they commit.
         let is_measured =
@@ -326,7 +347,7 @@ impl MysqlDecision {
             is_masked,
             session: analysis.session,
             data_check,
-            screening: details.screening,
+            screening,
             replaces_screened,
         }
     }

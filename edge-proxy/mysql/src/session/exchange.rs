@@ -160,6 +160,8 @@ impl ServerSideState {
         if reads_session_state && !self.screened_tags.is_empty() {
             let rules = screening.get_or_insert_with(ScreenedColumns::default);
             rules.masked_tags.clone_from(&self.screened_tags);
+            // A temporary table can keep such a value under any name.
+            rules.exempt.clear();
         }
         screening
     }

@@ -313,10 +313,10 @@ pub(crate) fn restore_original_table(
     let catalog = fields.counted()?;
     let _schema = fields.counted()?;
     let alias = fields.counted()?;
-    let original_table = fields.counted()?;
+    // MySQL names the innermost alias of a view's definition here, and nothing for a constant mask.
+    let _original_table = fields.counted()?;
     let (schema, table) = tables.get(std::str::from_utf8(alias).ok()?)?;
-    // MySQL names the innermost alias of a view's definition.
-    if catalog != b"def" || original_table.is_empty() {
+    if catalog != b"def" {
         return None;
     }
 

@@ -4,6 +4,7 @@
 
 mod definitions;
 mod queries;
+mod results;
 mod routines;
 mod triggers;
 mod values;
@@ -17,6 +18,7 @@ use writ_decision::flows::{
 };
 use writ_model::StatementKind;
 
+pub use self::results::result_positions_of;
 use self::routines::{ActiveCall, BODY_TOKENS_MAX};
 pub use self::triggers::build_catalog;
 use crate::NameScope;
