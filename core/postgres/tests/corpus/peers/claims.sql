@@ -124,6 +124,8 @@ wait
 -- case: a type that the value is not
 -- mode: script
 message P \0SELECT id FROM people WHERE ssn > $1 ORDER BY id\0\x00\x01\x00\x00\x00\x17
+sync
+wait
 message B \0\0\x00\x01\x00\x01\x00\x01\x00\x00\x00\x04\x00\x00\x00\x05\x00\x00
 execute -
 sync
