@@ -76,9 +76,8 @@ def test_a_routine_with_ansi_quotes_is_followed(dev):
     assert_copy_is_masked(dev, "by_quotes")
 
 
+@pytest.mark.parametrize("server", ["mariadb"], indirect=True)
 def test_a_routine_in_oracle_syntax_is_held(dev):
-    if "MariaDB" not in direct(dev, "SELECT version()")[0][0]:
-        pytest.skip("only MariaDB has this mode")
     direct(dev, "SET sql_mode = 'ORACLE'", "CREATE PROCEDURE ported AS BEGIN CREATE TABLE t AS SELECT ssn FROM members; END")
     wait_for_catalog(dev, "after_ported")
     assert "without the SQL modes ORACLE" in error_of_call(dev, "ported")
