@@ -139,6 +139,8 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Run(run) => commands::agents::jobs::run_job(&settings, &run).await,
         Command::Jobs(jobs) => commands::agents::jobs::run(&settings, jobs).await,
         Command::Lineage(lineage) => commands::lineage::run(&settings, &lineage).await,
+        Command::Changes(changes) => commands::changes::run(&settings, changes).await,
+        Command::Undo(undo) => commands::changes::undo::run(&settings, &undo).await,
         Command::Mcp(mcp) => commands::agents::mcp::run(&settings, mcp).await,
         Command::Token(token) => commands::auth::run_token_command(&settings, token).await,
         Command::JoinToken(join) => setup::token::print_join_tokens(&settings, &join).await,

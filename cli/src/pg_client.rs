@@ -144,6 +144,27 @@ pub(crate) async fn connect_with_app_name(
     Ok(client)
 }
 
+/// Like [`connect`], and prints the plane's notices, such as the one that says who can approve a held statement.
+pub(crate) async fn connect_and_print_notices(
+    target: &PgTarget,
+    role: PeerRole,
+) -> Result<tokio_postgres::Client> {
+    let Some(ca) = &target.ca else { return connect_without_tls(target).await };
+    let mut config = driver_config(target);
+    config.ssl_mode(tokio_postgres::config::SslMode::Require);
+    let connected = config.connect(RustlsConnector::new(ca, role)?).await;
+    let (client, mut connection) = connected.map_err(|error| connect_error(target, &error))?;
+
+    tokio::spawn(async move {
+        while let Some(Ok(message)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
+            if let tokio_postgres::AsyncMessage::Notice(notice) = message {
+                crate::output::print_note(notice.message());
+            }
+        }
+    });
+    Ok(client)
+}
+
 /// Runs the TLS handshake with a plane that has accepted an `SSLRequest`.
 pub(crate) async fn start_tls(
     stream: tokio::net::TcpStream,

@@ -48,7 +48,8 @@ pub(crate) async fn answer(
         .caller_gate(&served, client, login.databases.now())
         .map_err(|it| refuse(it.message))?;
 
-    if matches!(request.action, RoleAction::Script | RoleAction::Apply) {
+    if matches!(request.action, RoleAction::Script | RoleAction::Apply | RoleAction::SetUpRowImages)
+    {
         let principal = verified.principal();
         tracing::info!(database, %principal, ?request, "an administrator is setting up the roles");
     }
@@ -75,10 +76,12 @@ fn check_caller_groups(
         RoleAction::Plan | RoleAction::ListDerivedMasks | RoleAction::Check => {
             request.administrator.is_none()
         }
-        RoleAction::Script | RoleAction::Apply => false,
+        RoleAction::Script | RoleAction::Apply | RoleAction::SetUpRowImages => false,
     };
     if request.proposed_policy.is_some() && request.action != RoleAction::Plan {
         Err("roles are set up only for the policy in force")
+    } else if request.action == RoleAction::SetUpRowImages && !may_set_up_roles(&actor) {
+        Err("only a member of admins may set up or erase row images")
     } else if !only_reads && !may_set_up_roles(&actor) {
         Err("only a member of admins may set up a database's roles")
     } else if !may_read_catalog(&actor) {

@@ -89,6 +89,14 @@ def shows_notice(shop, connect):
     assert "Authorized use only" in shown.stderr
 
 
+def captures_a_run(shop, connect):
+    def label(application):
+        query = "SELECT current_setting('writ.images', true)"
+        command = "run", "--job", "parity", "--", "psql", "-XAt", "shop", "-c", query
+        return shop.dev.writ(*command, token="ADMIN", env={"PGAPPNAME": application}).stdout.strip()
+    assert "user:ada" in label(connect.name) and not label("other")
+
+
 def refuses_login(shop, connect):
     with pytest.raises((ServerError, psycopg.Error), match="notice"):
         connect()
@@ -156,6 +164,7 @@ ANNOTATIONS = {
     "lock_timeout": Case([f'@lock_timeout("1s") @statement_timeout("8s") {CONNECT}'], waits_for_lock),
     "statement_timeout": Case([f'@statement_timeout("1s") {CONNECT}'], lambda shop, connect: fails(shop.sleep_sql(100), "statement timeout")(shop, connect)),
     "idle_transaction_timeout": Case([f'@idle_transaction_timeout("1s") {CONNECT}'], ends_session("BEGIN")),
+    "row_images": Case([f"@row_images {CONNECT}"], by_engine(captures_a_run, shows(READ, lambda it: str(it) == "1"))),
     "notice": Case([f'@notice("Authorized use only") {CONNECT}'], by_engine(shows_notice, refuses_login)),
 }
 ACCESS_RULE = '@id("parity.access") @approvers("dba") @max_duration("1h") permit (principal, action == Action::"RequestAccess", resource == Group::"parity");\n'

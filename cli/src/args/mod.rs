@@ -6,6 +6,7 @@
 mod agents;
 mod approvals;
 mod audit;
+mod changes;
 mod channels;
 mod cluster;
 mod databases;
@@ -31,6 +32,9 @@ use std::path::PathBuf;
 pub(crate) use agents::{AgentCommand, DelegationArgs, McpArgs, McpClient, McpCommand, RunAgent};
 pub(crate) use approvals::{AccessCommand, ApprovalsCommand, MigrateArgs, TemplatesCommand};
 pub(crate) use audit::{AuditCommand, LakeAddress, StreamArgs, StreamFormat, VerifyArgs};
+pub(crate) use changes::{
+    ChangeSearch, ChangeSelection, ChangedDatabase, ChangesCommand, UndoArgs,
+};
 pub(crate) use channels::{AddChannel, ChannelsCommand};
 use clap::{Args, Parser, Subcommand};
 pub(crate) use cluster::ClusterCommand;
@@ -191,6 +195,11 @@ pub(crate) enum Command {
     Jobs(JobsCommand),
     /// Show where a sensitive column's data came from, and where it went
     Lineage(LineageArgs),
+    /// See how rows were changed, and by whom
+    #[command(subcommand)]
+    Changes(ChangesCommand),
+    /// Request that changes be reversed, and wait for the result
+    Undo(UndoArgs),
     /// Request, list and end temporary access
     Access {
         #[command(subcommand)]

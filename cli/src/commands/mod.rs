@@ -5,6 +5,7 @@ pub(crate) mod agents;
 pub(crate) mod approvals;
 pub(crate) mod audit;
 pub(crate) mod auth;
+pub(crate) mod changes;
 pub(crate) mod channels;
 mod classification;
 pub(crate) mod cluster;

@@ -66,6 +66,9 @@ pub trait EngineSupport: Sync {
     /// Returns the syntax of templates, or `None` if Writ has no templates for the engine.
     fn template_syntax(&self) -> Option<&'static dyn TemplateSyntax>;
 
+    /// Returns true if a database of the engine can keep the old and new rows of changes.
+    fn has_row_images(&self) -> bool;
+
     /// Returns the way to connect for each common client.
     fn client_examples(&self, settings: &ClientSettings<'_>) -> Vec<ClientExample>;
 }

@@ -79,6 +79,10 @@ impl EngineSupport for MysqlSupport {
         if statement.is_empty() { Vec::new() } else { vec![query.len() - statement.len()] }
     }
 
+    fn has_row_images(&self) -> bool {
+        false
+    }
+
     fn template_syntax(&self) -> Option<&'static dyn TemplateSyntax> {
         None
     }

@@ -82,6 +82,10 @@ impl EngineSupport for PostgresSupport {
         statements.iter().map(|it| it.range.start).collect()
     }
 
+    fn has_row_images(&self) -> bool {
+        true
+    }
+
     fn template_syntax(&self) -> Option<&'static dyn TemplateSyntax> {
         Some(&PostgresSupport)
     }

@@ -28,6 +28,7 @@ pub mod mask;
 pub mod password;
 pub mod principal;
 pub mod role;
+pub mod row_images;
 pub mod secret;
 pub mod server;
 pub mod sqlstate;

@@ -106,6 +106,8 @@ pub struct SessionTerms {
     pub idle_transaction_timeout: Option<crate::DurationMs>,
     /// The texts that the client gets at login.
     pub notices: Vec<String>,
+    /// True if the rows that the session changes get images, in a database that has them.
+    pub has_row_images: bool,
 }
 
 /// The limits on one statement. If several rules set the same limit, the smallest applies.

@@ -22,6 +22,7 @@ mod syntax;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use writ_model::facts::harmless_keys::{HarmlessKeys, KeyValues, SqlToken, TokenRole};
 use writ_model::{ColumnMasks, ColumnRef, Denial, OpaqueReason, StatementFacts};
 
 use crate::analyzer::StatementAnalyzer;
@@ -197,6 +198,40 @@ impl StatementAnalysis {
             .iter()
             .map(|range| Edit { range: range.clone(), sql: "?".to_owned() });
         Some(String::from_utf8_lossy(&masking::splice(&self.sql, edits.collect())).into_owned())
+    }
+
+    /// Like [`Self::sql_without_literals`], but keeps the literals that are compared with `keys`, if `may_keep` accepts them.
+    /// Also returns all values that are compared with those keys.
+    #[must_use]
+    pub fn sql_with_only_keys(
+        &self,
+        catalog: &MysqlCatalog,
+        names: &NameScope,
+        keys: &HarmlessKeys,
+        may_keep: fn(&[u8]) -> bool,
+    ) -> Option<(String, KeyValues)> {
+        let tokens = syntax::lexer::tokenize(&self.sql, catalog.version, names.is_latin1).ok()?;
+        let texts: Vec<_> = (0..tokens.len()).map(|at| tokens.text(at..at + 1)).collect();
+
+        let mut parameters = 0..;
+        let mut words = Vec::with_capacity(texts.len());
+        for (at, text) in texts.iter().enumerate() {
+            let role = match tokens.kind(at) {
+                TokenKind::String | TokenKind::Number => TokenRole::Literal,
+                TokenKind::Symbol(b'?') => TokenRole::Parameter(parameters.next()?),
+                _ => TokenRole::Other,
+            };
+            words.push(SqlToken { text, role });
+        }
+
+        let values = keys.find_values(&words);
+        let mut edits = Vec::new();
+        for (at, word) in words.iter().enumerate().filter(|(_, it)| it.role == TokenRole::Literal) {
+            if !values.literals.contains(&at) || !may_keep(word.text.as_bytes()) {
+                edits.push(Edit { range: tokens.span(at..at + 1), sql: "?".to_owned() });
+            }
+        }
+        Some((String::from_utf8_lossy(&masking::splice(&tokens.sql, edits)).into_owned(), values))
     }
 
     /// Returns each literal as it is written, with its quotes and with the `x` of a hexadecimal string.

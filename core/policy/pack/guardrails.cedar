@@ -100,7 +100,7 @@ when {
 @reason("Writ cannot count this statement's changes before they commit, or cannot undo them, so it waits for a DBA")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.protected && !context.countable }
-unless { principal is Service || context.opaque.containsAny(["stored_code", "unverified_call"]) };
+unless { principal is Service || context.opaque.containsAny(["stored_code", "unverified_call", "undo"]) };
 
 @id("pack.agents-no-uncounted")
 @reason("agents may not make changes in this environment that Writ cannot count before they commit, or cannot undo")
@@ -213,6 +213,21 @@ when {
 @reason("Writ cannot verify a function that the statement runs; it can return masked data and change anything, so an administrator must approve it")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.opaque.contains("unverified_call") };
+
+// An undo writes earlier values back, also into columns that its requester cannot see.
+
+// Users can request an undo.
+@id("pack.people-may-propose-undo")
+permit (principal is User, action == Action::"RunOpaque", resource)
+when { context.opaque == ["undo"] && !context.delegation.isAgent };
+
+@id("pack.hold-undo")
+@approvers("dba")
+@quorum("1")
+@expires("15m")
+@reason("an undo waits for a DBA; `writ changes show` shows the changes that it reverses")
+forbid (principal, action == Action::"WithoutApproval", resource)
+when { context.opaque.contains("undo") };
 
 // A privilege can open masked data to a database role that does not connect through Writ. Its approver
 // must therefore be somebody who may see the data unmasked.

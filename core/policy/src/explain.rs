@@ -117,6 +117,10 @@ fn explain_opaque_reason(why: &OpaqueReason) -> (String, &'static str) {
             "DO runs dynamic SQL that cannot be analysed".to_owned(),
             "send the inner statement itself, or run the migration with `writ migrate`",
         ),
+        OpaqueReason::Undo(_) => (
+            "no policy lets this principal ask for an undo".to_owned(),
+            "ask a person to run `writ undo`",
+        ),
         OpaqueReason::UnverifiedCall(_) => (
             format!(
                 "function {detail} is not known to be harmless, and no policy lets this principal ask for an approval"

@@ -8,13 +8,14 @@ use crate::compile::{CompiledRule, Policies};
 use crate::entities::{PolicySubject, RequestContext};
 use crate::limits::applies_to_action;
 
-pub(crate) const ANNOTATIONS: [&str; 6] = [
+pub(crate) const ANNOTATIONS: [&str; 7] = [
     "idle_timeout",
     "max_session",
     "lock_timeout",
     "statement_timeout",
     "idle_transaction_timeout",
     "notice",
+    "row_images",
 ];
 /// The limits of a user for whom no rule sets them.
 const USER_IDLE_TIMEOUT: DurationMs = DurationMs::from_seconds(60 * 60);
@@ -52,7 +53,13 @@ pub(crate) fn parse_session_terms(policy: &Policy) -> Result<SessionTerms, Strin
         notices.push(text.to_owned());
     }
 
+    let row_images = policy.annotation("row_images");
+    if row_images.is_some_and(|value| !value.is_empty()) {
+        return Err("@row_images takes no value".to_owned());
+    }
+
     Ok(SessionTerms {
+        has_row_images: row_images.is_some(),
         idle_timeout: parse_time_limit(policy, "idle_timeout")?,
         max_session: parse_time_limit(policy, "max_session")?,
         lock_timeout: parse_time_limit(policy, "lock_timeout")?,
@@ -85,8 +92,14 @@ impl Policies {
             return SessionTerms { lock_timeout, notices, ..SessionTerms::default() };
         }
 
+        // A run can change millions of rows, also if a person has started it.
+        let is_run = context.delegated.as_ref().is_some_and(|it| it.delegation.job.is_some());
         let defaults = default_session_terms(subject);
+        let has_row_images = (defaults.has_row_images && !is_run)
+            || rules.iter().any(|rule| rule.session.has_row_images);
+
         SessionTerms {
+            has_row_images,
             idle_timeout: effective_limit(&rules, &defaults, |terms| terms.idle_timeout),
             max_session: effective_limit(&rules, &defaults, |terms| terms.max_session),
             lock_timeout: effective_limit(&rules, &defaults, |terms| terms.lock_timeout),
@@ -142,6 +155,7 @@ fn default_session_terms(subject: &PolicySubject<'_>) -> SessionTerms {
         statement_timeout: is_guarded.then_some(STATEMENT_TIMEOUT),
         idle_transaction_timeout: is_guarded.then_some(IDLE_TRANSACTION_TIMEOUT),
         notices: Vec::new(),
+        has_row_images: kind != PrincipalKind::Service,
     }
 }
 

@@ -82,7 +82,7 @@ pub use sql_text::literal_settings::{may_depend_on_date_order, parse_constant_se
 pub use sql_text::normalize::{
     NormalizeError, NormalizedStatement, may_return_rows, normalize_statements,
 };
-pub use sql_text::redact::{LITERAL_PLACEHOLDER, redact_literals};
+pub use sql_text::redact::{LITERAL_PLACEHOLDER, redact_literals, redact_literals_except_keys};
 pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};
 pub use sql_text::split::{QueryPart, TransactionCommand, split_query_string};
 pub use sql_text::template::{
@@ -177,7 +177,7 @@ pub fn analyze(text: &str, catalog: &Catalog, names: &NameContext) -> Analysis {
 
     // Some statements of known tools would be refused, so equivalent SQL takes their place.
     if let Some(replacement) = sql_text::tool_statements::replacement_of(text) {
-        return Analysis { is_replaced: true, ..analyze(replacement, catalog, names) };
+        return Analysis { is_replaced: true, ..analyze(&replacement, catalog, names) };
     }
 
     let extra_depth = 0;

@@ -1,11 +1,13 @@
 //! The decision on a statement, as an engine hands it to admission.
 
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
 use writ_audit::record::DecisionKind;
 use writ_audit::{EncodedInputs, EncodedStatement, StatementProfile};
 use writ_decision::flows::StatementFlows;
+use writ_model::facts::harmless_keys::{HarmlessKeys, KEY_VALUE_BYTES_MAX, KeyValues};
 use writ_model::flow::{ColumnFlow, EXPOSURE_RULE};
 use writ_model::sqlstate::SqlState;
 use writ_model::{Decision, StatementFacts, Verdict};
@@ -32,6 +34,33 @@ pub struct TouchedColumn {
     pub written: bool,
 }
 
+/// The values of harmless keys that the record of a statement keeps, although it omits the others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordedKeys {
+    /// The keys, if the SQL compares one with a literal. The recorded SQL then differs with its literals.
+    pub compared_with_literals: Option<HarmlessKeys>,
+    /// The positions of the parameters, counted from 0.
+    pub parameters: BTreeSet<u32>,
+}
+
+impl RecordedKeys {
+    /// Returns `None` if there are no `values`.
+    #[must_use]
+    pub fn new(keys: HarmlessKeys, values: KeyValues) -> Option<Arc<Self>> {
+        if values == KeyValues::default() {
+            return None;
+        }
+        let compared_with_literals = (!values.literals.is_empty()).then_some(keys);
+        Some(Arc::new(Self { compared_with_literals, parameters: values.parameters }))
+    }
+
+    /// Returns true if a key's value, or its literal, is short and does not look like a secret.
+    #[must_use]
+    pub fn may_keep(value: &[u8]) -> bool {
+        value.len() <= KEY_VALUE_BYTES_MAX && !crate::secrets::may_contain_secret(value)
+    }
+}
+
 /// The part of a decision that is the same for every engine.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StatementDecision {
@@ -52,6 +81,8 @@ pub struct StatementDecision {
     /// True if bind values and literals are omitted from the record, because sensitive columns may
     /// be involved.
     pub redact_binds: bool,
+    /// The exceptions from `redact_binds`, if there are any.
+    pub recorded_keys: Option<Arc<RecordedKeys>>,
     /// True if a strict statement's record may become durable as late as its transaction's commit (E6): a rollback undoes
     /// all its effects, and no rule [demands more](writ_policy::Policies::demands_strict_audit).
     pub may_sync_at_commit: bool,

@@ -326,6 +326,7 @@ fn may_read_unlisted_columns(reason: &OpaqueReason) -> bool {
     use OpaqueReason as R;
     match reason {
         R::UntrustedFunction(name) | R::UnverifiedCall(name) => !is_signaling_function(name),
+        R::Undo(_) => false,
         R::Syntax(_)
         | R::Limit(_)
         | R::UnknownNode(_)

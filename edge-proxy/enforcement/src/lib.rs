@@ -52,7 +52,8 @@ pub use authorization::{
     Authorization, AuthorizationError, ConnectingClient, LostAccess, PolicyInputs,
 };
 pub use decision::{
-    DecisionVersion, EngineDecision, StatementDecision, TouchedColumn, set_recorded_decision,
+    DecisionVersion, EngineDecision, RecordedKeys, StatementDecision, TouchedColumn,
+    set_recorded_decision,
 };
 pub use diagnostic::{DiagnosticMessage, ReportedDecision};
 pub use end_reason::EndReason;

@@ -94,7 +94,8 @@ fn may_use_unlisted_columns(why: &OpaqueReason) -> bool {
         | R::Oracle(_)
         | R::Comparison(_)
         | R::Replacement(_)
-        | R::StoredCode(_) => false,
+        | R::StoredCode(_)
+        | R::Undo(_) => false,
     }
 }
 

@@ -1,5 +1,6 @@
 //! Numbers a session's statements, and writes their intents and outcomes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use smol_str::SmolStr;
@@ -11,7 +12,7 @@ use writ_audit::{
 };
 use writ_model::{ApprovalId, Timestamp, Verdict};
 
-use crate::decision::StatementDecision;
+use crate::decision::{RecordedKeys, StatementDecision};
 use crate::diagnostic::DiagnosticMessage;
 
 /// The maximum size of a bind value to record verbatim, in bytes. If any value is larger, only the
@@ -44,6 +45,30 @@ pub trait BindValues: Copy {
     fn count(&self) -> u32;
     /// Decodes each value, as text where its type is known.
     fn for_each(&self, visit: impl FnMut(BindValueRef<'_>));
+}
+
+/// Encodes the values at the `kept` positions into `buffer`, with a placeholder for each of the others.
+fn encode_key_values<'b>(
+    values: &impl BindValues,
+    kept: &BTreeSet<u32>,
+    buffer: &'b mut Vec<u8>,
+) -> BindValuesRef<'b> {
+    buffer.clear();
+    let mut count = 0;
+
+    values.for_each(|value| {
+        let is_kept = kept.contains(&count)
+            && buffer.len() < RECORDED_BIND_BYTES_MAX
+            && match value {
+                BindValueRef::Null => true,
+                BindValueRef::Text(text) => RecordedKeys::may_keep(text.as_bytes()),
+                BindValueRef::Binary(bytes) => RecordedKeys::may_keep(bytes),
+            };
+        let recorded = if is_kept { value } else { BindValueRef::Text("…") };
+        recorded.encode(buffer);
+        count += 1;
+    });
+    BindValuesRef::Clear(count, buffer)
 }
 
 /// The values of an engine that has no bind values.
@@ -261,8 +286,12 @@ impl StatementRecorder {
         journal: &mut dyn Journal,
         now: Timestamp,
     ) -> Result<u64, JournalFull> {
+        let key_parameters = decision.recorded_keys.as_deref().map(|keys| &keys.parameters);
         let binds = match &parts.values {
             None => BindValuesRef::None,
+            Some(values) if let Some(kept) = key_parameters.filter(|it| !it.is_empty()) => {
+                encode_key_values(values, kept, &mut self.values)
+            }
             // Of values that are sensitive or too large, only the number is recorded.
             Some(values)
                 if decision.redact_binds || values.as_bytes().len() > RECORDED_BIND_BYTES_MAX =>

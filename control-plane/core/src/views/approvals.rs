@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use writ_model::approval::impact::{RowCounts, display_name};
 use writ_model::flow::{ColumnFlow, describe_flows};
+use writ_model::row_images::{RowImageCall, UndoPlan};
 use writ_model::text::{display_identifier, format_thousands, pluralize};
 use writ_model::{PrincipalId, PrincipalKind};
 
@@ -98,6 +99,14 @@ fn measured_row_counts(request: &ApprovalRequest) -> Option<&RowCounts> {
     request.impact.as_ref()?.measured()
 }
 
+/// Returns the plan of a request for an undo. The database holds the undo to its counts.
+fn undo_plan(request: &ApprovalRequest) -> Option<UndoPlan> {
+    match RowImageCall::from_sql(&request.statement_text)? {
+        RowImageCall::Undo(plan) => Some(plan),
+        RowImageCall::Changes(_) | RowImageCall::ChangedRows(_) => None,
+    }
+}
+
 /// Returns true if an approval lets a statement change any number of rows.
 fn has_no_row_limit(request: &ApprovalRequest) -> bool {
     let changes_rows = |kind: &String| {
@@ -109,6 +118,7 @@ fn has_no_row_limit(request: &ApprovalRequest) -> bool {
     request.kinds.iter().any(changes_rows)
         && !request.impact.as_ref().is_some_and(|it| it.has_row_limit())
         && request.template().is_none()
+        && undo_plan(request).is_none()
 }
 
 /// The number of changed rows from which a request is shown as dangerous.
@@ -257,6 +267,14 @@ pub fn principal_label(id: &PrincipalId) -> String {
 fn describe_action(request: &ApprovalRequest) -> String {
     let written = written_table_names(request);
     let keywords = format_statement_kinds(request);
+    if let Some(UndoPlan { changes, rows, .. }) = undo_plan(request) {
+        let changes = pluralize(changes.len() as u64, "change");
+        return format!(
+            "undo {changes} of {} in {}",
+            pluralize(rows, "row"),
+            format_tables(&written)
+        );
+    }
 
     // The counts of a dry run are the most precise description.
     let measured = measured_row_counts(request);

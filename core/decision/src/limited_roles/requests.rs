@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::PolicyFile;
+use writ_model::row_images::RowImageSetup;
 
 /// The `application_name` of a connection that carries a [`RoleRequest`].
 pub const ROLES_APPLICATION_NAME: &str = "writ roles";
@@ -25,6 +26,8 @@ pub enum RoleAction {
     Script,
     /// Sets up the roles, drops unused ones, and reports the problems that remain.
     Apply,
+    /// Carries out [`RoleRequest::row_images`], and leaves the roles as they are.
+    SetUpRowImages,
 }
 
 /// A database login that may create roles. The edge uses it for one request, and does not store it.
@@ -53,13 +56,27 @@ pub struct RoleRequest {
     pub takes_over: bool,
     /// For [`RoleAction::Plan`], the policy to use in place of the current one.
     pub proposed_policy: Option<Vec<PolicyFile>>,
+    /// The order for [`RoleAction::SetUpRowImages`].
+    pub row_images: Option<RowImageSetup>,
 }
 
 impl RoleRequest {
     /// Returns a request without options.
     #[must_use]
     pub fn new(action: RoleAction) -> Self {
-        Self { action, administrator: None, takes_over: false, proposed_policy: None }
+        Self {
+            action,
+            administrator: None,
+            takes_over: false,
+            proposed_policy: None,
+            row_images: None,
+        }
+    }
+
+    /// Returns the request that carries out `setup`.
+    #[must_use]
+    pub fn for_row_images(setup: RowImageSetup) -> Self {
+        Self { row_images: Some(setup), ..Self::new(RoleAction::SetUpRowImages) }
     }
 }
 

@@ -1,6 +1,8 @@
 //! The results of SQL analysis. Anything that the analysis cannot determine is reported as `opaque`
 //! (E2).
 
+pub mod harmless_keys;
+
 pub mod measurement;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -179,6 +181,8 @@ pub enum OpaqueReason {
     StoredCode(String),
     /// A function that is not known to be harmless, in a statement whose author asks for an approval.
     UnverifiedCall(String),
+    /// The reversal of earlier changes from their row images. The detail has their numbers.
+    Undo(String),
 }
 
 macro_rules! names_of_reasons {
@@ -222,6 +226,7 @@ names_of_reasons! {
     Replacement = "replacement",
     StoredCode = "stored_code",
     UnverifiedCall = "unverified_call",
+    Undo = "undo",
 }
 
 /// One relation that a statement uses, and which of its columns.

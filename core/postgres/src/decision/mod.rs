@@ -10,6 +10,7 @@ mod mask_computations;
 mod refusals;
 mod renames;
 mod request;
+pub mod row_images;
 mod safe_views;
 mod sensitivity;
 mod undefined_objects;

@@ -16,7 +16,8 @@ use writ_policy::session::{PolicyContext, builtin_denial};
 
 use super::refusals::{SEPARATE_STATEMENTS_RULE, deny_unless_denied, separate_statements_denial};
 use super::{
-    deployment, labels, mask_computations, safe_views, undefined_objects, unverified_calls,
+    deployment, labels, mask_computations, row_images, safe_views, undefined_objects,
+    unverified_calls,
 };
 use crate::{
     Analysis, HashParameter, MaskWriteBack, NameContext, RareSql, Rewrite, RewriteFault,
@@ -156,6 +157,11 @@ impl DecisionRequest<'_> {
 
         if let Some(denial) = safe_views::find_denial(self, facts) {
             decision = builtin_denial(safe_views::SAFE_VIEW_RULE, denial, decision.epoch);
+        }
+
+        if !is_deployment && let Some(denial) = row_images::find_denial(facts, self.catalog) {
+            decision = builtin_denial(row_images::ROW_IMAGES_RULE, denial, decision.epoch);
+            return (decision, sqlstate::REFUSED);
         }
 
         // These two steps only improve the report of a denial.

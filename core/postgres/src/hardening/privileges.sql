@@ -10,6 +10,7 @@ logins (oid, is_main) AS (
   WHERE c.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
     AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v,m,f,S}'::pg_catalog."char"[])
     AND c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char"
+    AND c.oid::pg_catalog.regclass::pg_catalog.text OPERATOR(pg_catalog.<>) 'writ.images'
 ), held AS (
   SELECT c.oid AS relation, r.is_main, pg_catalog.json_build_object(
     'privileges', ARRAY(
@@ -107,7 +108,8 @@ $faults
   SELECT 'security_definer', pg_catalog.format('%I.%I(%s)', n.nspname, f.proname, pg_catalog.pg_get_function_identity_arguments(f.oid))
   FROM pg_catalog.pg_proc AS f JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) f.pronamespace, limited AS r
   -- A trigger function cannot be called, but a role can attach it to a temporary table.
-  WHERE f.prosecdef AND f.prorettype OPERATOR(pg_catalog.<>) 3838::pg_catalog.oid
+  -- The functions that read row images check the privileges of the session's login.
+  WHERE n.nspname OPERATOR(pg_catalog.<>) 'writ'::pg_catalog.name AND f.prosecdef AND f.prorettype OPERATOR(pg_catalog.<>) 3838::pg_catalog.oid
     AND pg_catalog.has_function_privilege(r.oid, f.oid, 'EXECUTE')
     -- An extension's function counts only if its privileges were changed after the installation.
     AND NOT EXISTS (SELECT FROM extension_members AS x

@@ -163,7 +163,11 @@ pub fn needs_main_login(facts: &StatementFacts) -> bool {
     // A conflict target needs the SELECT privilege on its columns.
     let finds_by_masked =
         facts.rows.upserts && facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Oracle(_)));
-    has_owner_only_kind(facts) || finds_by_masked || facts.functions.contains("pg_catalog.setval")
+    let undoes = facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Undo(_)));
+    has_owner_only_kind(facts)
+        || finds_by_masked
+        || undoes
+        || facts.functions.contains("pg_catalog.setval")
 }
 
 /// Returns a statement to send in place of `CREATE SCHEMA IF NOT EXISTS` for one of the role's own schemas. The edge has

@@ -6,6 +6,7 @@
 //! Code in dollar quotes (DO, CREATE FUNCTION) is redacted recursively.
 
 use pg_query::protobuf::{ScanToken, Token};
+use writ_model::facts::harmless_keys::{HarmlessKeys, KeyValues, SqlToken, TokenRole};
 
 use crate::syntax_tree::limits;
 
@@ -22,27 +23,72 @@ pub fn redact_literals(text: &str) -> Option<String> {
     redact_at_depth(text, 0)
 }
 
+/// Like [`redact_literals`], but keeps the literals that are compared with `keys`, if `may_keep` accepts them. Also returns
+/// all values that are compared with those keys.
+#[must_use]
+pub fn redact_literals_except_keys(
+    text: &str,
+    keys: &HarmlessKeys,
+    may_keep: fn(&[u8]) -> bool,
+) -> Option<(String, KeyValues)> {
+    let tokens = scan_within_limits(text)?;
+
+    let mut positions = Vec::with_capacity(tokens.len());
+    let mut words = Vec::with_capacity(tokens.len());
+    for (position, token) in tokens.iter().enumerate().filter(|(_, it)| !is_comment(it.token())) {
+        let (start, end) = token_span(token)?;
+        let text = text.get(start..end)?;
+        let role = match token.token() {
+            Token::Param => {
+                TokenRole::Parameter(text.get(1..)?.parse::<u32>().ok()?.saturating_sub(1))
+            }
+            kind if is_literal(kind) => TokenRole::Literal,
+            _ => TokenRole::Other,
+        };
+        positions.push(position);
+        words.push(SqlToken { text, role });
+    }
+
+    let values = keys.find_values(&words);
+    let is_harmless = |at: &&usize| words.get(**at).is_some_and(|it| may_keep(it.text.as_bytes()));
+    let kept: Vec<usize> = values
+        .literals
+        .iter()
+        .filter(is_harmless)
+        .filter_map(|at| positions.get(*at).copied())
+        .collect();
+    Some((redact_tokens(text, &tokens, 0, &kept)?, values))
+}
+
+fn scan_within_limits(text: &str) -> Option<Vec<ScanToken>> {
+    // The scanner's bindings do not expect a text without tokens.
+    if text.bytes().all(is_space) {
+        return Some(Vec::new());
+    }
+
+    // The C scanner can take quadratic time on text that exceeds the limits.
+    limits::check_and_estimate_depth(text).ok()?;
+    pg_query::scan_tokens(text).ok()
+}
+
 /// Returns `text` with a placeholder for each literal and with its comments emptied, so that the
 /// audit log holds no personal data. Returns `None` if it cannot be tokenised.
 ///
 /// The body of a DO block or function is a string that holds code, and is redacted recursively.
 /// `depth` is the number of such strings that enclose `text`.
 fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
-    if text.bytes().all(is_space) {
-        // The scanner's bindings do not expect a text without tokens.
-        return Some(text.to_owned());
-    }
+    redact_tokens(text, &scan_within_limits(text)?, depth, &[])
+}
 
-    // The C scanner can take quadratic time on text that exceeds the limits.
-    limits::check_and_estimate_depth(text).ok()?;
-    let tokens = pg_query::scan_tokens(text).ok()?;
-    let can_redact_code = depth < CODE_DEPTH_MAX && are_languages_supported(text, &tokens);
+/// Redacts `text`, which has these `tokens`, apart from those at the sorted positions `kept`.
+fn redact_tokens(text: &str, tokens: &[ScanToken], depth: usize, kept: &[usize]) -> Option<String> {
+    let can_redact_code = depth < CODE_DEPTH_MAX && are_languages_supported(text, tokens);
 
     // `context` remembers the preceding tokens, which tell what a literal is used for.
     let mut context = TokenContext::default();
     let mut out = String::with_capacity(text.len());
     let mut copied_until = 0;
-    for token in &tokens {
+    for (position, token) in tokens.iter().enumerate() {
         let (start, end) = token_span(token)?;
         push_white_space(text.get(copied_until..start)?, &mut out);
         copied_until = end;
@@ -60,7 +106,9 @@ fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
                 let redacted = redact_dollar_quoted_code(token_text, depth + 1);
                 out.push_str(redacted.as_deref().unwrap_or(LITERAL_PLACEHOLDER));
             }
-            _ if is_literal(kind) => push_placeholder(&mut out),
+            _ if is_literal(kind) && kept.binary_search(&position).is_err() => {
+                push_placeholder(&mut out)
+            }
             _ => out.push_str(token_text),
         }
         context.advance(kind);

@@ -118,6 +118,7 @@ impl<J: Journal> ToySession<J> {
             inputs: None,
             touched_columns: [].into(),
             redact_binds: false,
+            recorded_keys: None,
             may_sync_at_commit: false,
             is_measured,
             disclosure: None,

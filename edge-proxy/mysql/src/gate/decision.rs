@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
+use writ_audit::record::TextValue;
 use writ_audit::{EncodedInputs, EncodedStatement};
 use writ_decision::is_screened;
 use writ_enforcement::disclosure::DisclosureScope;
@@ -15,8 +16,9 @@ use writ_enforcement::profile::{
 use writ_enforcement::screening::{
     VERBATIM_COMMENT, ValueDetector, looks_redacted, masked_detector_tags,
 };
-use writ_enforcement::{EngineDecision, StatementDecision, TouchedColumn};
+use writ_enforcement::{EngineDecision, RecordedKeys, StatementDecision, TouchedColumn};
 use writ_model::approval::impact::{WriteCause, WrittenTable};
+use writ_model::facts::harmless_keys::HarmlessKeys;
 use writ_model::{Column, ColumnRef, Decision, Relation, RelationUse, StatementKind};
 use writ_mysql::decision::{MysqlOutcome, MysqlRequest, result_positions_of};
 use writ_mysql::{SessionEffects, StatementAnalysis};
@@ -173,6 +175,7 @@ struct ConstantRecord {
     touched_columns: Vec<TouchedColumn>,
     /// True if the record omits the statement's values.
     redact_binds: bool,
+    recorded_keys: Option<Arc<RecordedKeys>>,
 }
 
 impl ConstantRecord {
@@ -216,8 +219,37 @@ impl ConstantRecord {
             });
         }
 
-        Self { profile: EncodedStatement::from(&profile), touched_columns: touched, redact_binds }
+        let mut recorded_keys = None;
+        if redact_binds
+            && !has_program_values
+            && let TextValue::Clear(recorded) = &mut profile.text
+        {
+            recorded_keys = keep_harmless_keys(recorded, analysis, request);
+        }
+
+        Self {
+            profile: EncodedStatement::from(&profile),
+            touched_columns: touched,
+            redact_binds,
+            recorded_keys,
+        }
     }
+}
+
+/// Puts the values of harmless keys back into the `recorded` SQL. Returns what else the record keeps of them.
+fn keep_harmless_keys(
+    recorded: &mut String,
+    analysis: &StatementAnalysis,
+    request: &MysqlRequest<'_>,
+) -> Option<Arc<RecordedKeys>> {
+    let catalog = &request.database.catalog;
+    let is_tagged = |column: &ColumnRef| !request.database.sensitive.tags(column).is_empty();
+    let keys = HarmlessKeys::of_statement(&analysis.facts, &catalog.shared, is_tagged)?;
+
+    let (sql, values) =
+        analysis.sql_with_only_keys(catalog, request.names, &keys, RecordedKeys::may_keep)?;
+    *recorded = sql;
+    RecordedKeys::new(keys, values)
 }
 
 /// Returns true if the SQL contains [`VERBATIM_COMMENT`].
@@ -340,6 +372,7 @@ impl MysqlDecision {
                 disclosure,
                 flows,
                 redact_binds: record.redact_binds,
+                recorded_keys: record.recorded_keys,
             },
             sql: analysis.sql,
             masked_sql: analysis.masked_sql,

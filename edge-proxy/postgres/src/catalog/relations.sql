@@ -14,7 +14,8 @@ SELECT pg_catalog.json_build_object(
             THEN pg_catalog.pg_get_viewdef(c.oid) ELSE '(' END END,
         COALESCE(p.parents, '[]'::pg_catalog.json),
         EXISTS (SELECT FROM pg_catalog.pg_trigger AS t
-            WHERE t.tgrelid OPERATOR(pg_catalog.=) c.oid AND NOT t.tgisinternal)
+            WHERE t.tgrelid OPERATOR(pg_catalog.=) c.oid AND NOT t.tgisinternal
+              AND t.tgfoid::pg_catalog.regproc::pg_catalog.text OPERATOR(pg_catalog.<>) 'writ.capture'::pg_catalog.text)
           OR EXISTS (SELECT FROM pg_catalog.pg_rewrite AS r
             WHERE r.ev_class OPERATOR(pg_catalog.=) c.oid
               AND r.rulename OPERATOR(pg_catalog.<>) '_RETURN'::pg_catalog.name
@@ -47,6 +48,7 @@ SELECT pg_catalog.json_build_object(
     WHERE c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v,m,f,S,c}'::pg_catalog."char"[])
       AND c.oid OPERATOR(pg_catalog.>=) /* first OID */ 0::pg_catalog.oid
       AND (c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char")
+      AND NOT (n.nspname OPERATOR(pg_catalog.=) 'writ'::pg_catalog.name AND c.relname OPERATOR(pg_catalog.=) 'images'::pg_catalog.name)
       AND n.nspname OPERATOR(pg_catalog.<>) 'pg_toast'::pg_catalog.name),
   'has_fixed_snapshot', pg_catalog.current_setting('transaction_isolation')
     OPERATOR(pg_catalog.=) ANY ('{repeatable read,serializable}'::pg_catalog.text[]),

@@ -25,7 +25,9 @@ pub const ROW_COUNTS_QUERY: &str = "SELECT CASE WHEN EXISTS (SELECT FROM pg_cata
     pg_catalog.pg_stat_get_xact_tuples_updated(c.oid), pg_catalog.pg_stat_get_xact_tuples_deleted(c.oid) \
     FROM pg_catalog.pg_class c WHERE c.relkind OPERATOR(pg_catalog.=) 'r' \
     AND c.relpersistence OPERATOR(pg_catalog.<>) 't' AND c.oid OPERATOR(pg_catalog.>=) '16384') t (o, i, u, d) \
-    WHERE (i OPERATOR(pg_catalog.+) u OPERATOR(pg_catalog.+) d) OPERATOR(pg_catalog.>) '0'";
+    WHERE CASE WHEN (i OPERATOR(pg_catalog.+) u OPERATOR(pg_catalog.+) d) OPERATOR(pg_catalog.>) '0' \
+    THEN NOT EXISTS (SELECT FROM pg_catalog.pg_identify_object('1259', o::pg_catalog.oid, '0') x \
+    WHERE x.schema OPERATOR(pg_catalog.=) 'writ' AND x.name OPERATOR(pg_catalog.=) 'images') END";
 
 /// Runs the deferred constraints and triggers, whose errors and writes belong to a statement's effect.
 pub const RUN_DEFERRED_CONSTRAINTS_SQL: &str = "SET CONSTRAINTS ALL IMMEDIATE";

@@ -10,8 +10,8 @@ use writ_audit::EncodedStatement;
 pub use writ_enforcement::CatalogFreshness;
 use writ_enforcement::staleness::Staleness;
 use writ_enforcement::{
-    AuthorizationError, Budgets, DecisionVersion, EngineDecision, StatementDecision, StopRequest,
-    WriteReview,
+    AuthorizationError, Budgets, DecisionVersion, EngineDecision, RecordedKeys, StatementDecision,
+    StopRequest, WriteReview,
 };
 use writ_model::approval::impact::RowCounts;
 use writ_model::facts::measurement::WriteMeasurement;
@@ -153,9 +153,17 @@ impl PostgresDecision {
         text: &str,
         sent: Option<Box<[u8]>>,
     ) -> Option<Self> {
-        // A redacted record contains no literals.
-        let profile =
-            if self.redact_binds { self.profile.clone() } else { self.profile.with_text(text)? };
+        // A redacted record contains no literals, apart from those of harmless keys.
+        let keys = self.recorded_keys.as_ref().and_then(|it| it.compared_with_literals.as_ref());
+        let profile = match keys {
+            Some(keys) => {
+                let (sql, _) =
+                    writ_postgres::redact_literals_except_keys(text, keys, RecordedKeys::may_keep)?;
+                self.profile.with_text(&sql)?
+            }
+            None if self.redact_binds => self.profile.clone(),
+            None => self.profile.with_text(text)?,
+        };
         Some(self.copy_with_text(text.as_bytes(), sent, profile))
     }
 
@@ -206,6 +214,7 @@ impl PostgresDecision {
                 inputs: self.inputs.clone(),
                 touched_columns: Arc::clone(&self.touched_columns),
                 redact_binds: self.redact_binds,
+                recorded_keys: self.recorded_keys.clone(),
                 may_sync_at_commit: self.may_sync_at_commit,
                 is_measured: self.is_measured,
                 disclosure: self.disclosure.clone(),

@@ -8,7 +8,7 @@ use writ_decision::{VisibleColumn, visible_columns};
 use writ_enforcement::deployment::UsedColumns;
 use writ_model::Relation;
 
-use super::PolicyGate;
+use super::{PolicyGate, StatementEvaluator};
 
 impl PolicyGate {
     /// Collects the columns that this session uses, for its deployment's report. Columns that `baseline` lacks count as new.
@@ -25,14 +25,21 @@ impl PolicyGate {
     /// Returns the readable columns of a relation, or `None` if policy does not let the principal read it.
     #[must_use]
     pub fn visible_columns<'a>(&self, relation: &'a Relation) -> Option<Vec<VisibleColumn<'a>>> {
-        let masks = writ_postgres::relation_masks(
-            self.evaluator.catalog(),
-            self.evaluator.scope.masks.as_ref().ok()?,
-            relation,
-        );
-        let context = self.evaluator.inputs.context_at_refresh();
-        let policy = self.evaluator.inputs.policy_context(&context, None);
-        visible_columns(&policy, self.evaluator.sensitive_columns(), relation, |name| {
+        self.evaluator.visible_columns(relation)
+    }
+}
+
+impl StatementEvaluator {
+    pub(super) fn visible_columns<'a>(
+        &self,
+        relation: &'a Relation,
+    ) -> Option<Vec<VisibleColumn<'a>>> {
+        let masks = self.scope.masks.as_ref().ok()?;
+        let masks = writ_postgres::relation_masks(self.catalog(), masks, relation);
+        let context = self.inputs.context_at_refresh();
+        let policy = self.inputs.policy_context(&context, None);
+
+        visible_columns(&policy, self.sensitive_columns(), relation, |name| {
             Some(masks.get(name)?.tag.clone())
         })
     }

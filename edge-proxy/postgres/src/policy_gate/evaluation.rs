@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use writ_audit::EncodedInputs;
 use writ_decision::flows::StatementFlows;
-use writ_decision::simulation::CATALOG_SNAPSHOT_QUERY;
-use writ_decision::{PolicyContext, opaque_facts};
+use writ_decision::simulation::{CATALOG_SNAPSHOT_QUERY, may_read_catalog};
+use writ_decision::{PolicyContext, builtin_denial, opaque_facts};
 use writ_enforcement::disclosure::DisclosureScope;
+use writ_model::row_images::RowImageCall;
 use writ_model::{
     ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict, sqlstate,
 };
 use writ_policy::RequestContext;
+use writ_postgres::decision::row_images::{CallPlanner, ROW_IMAGES_RULE};
 use writ_postgres::decision::{DecisionOutcome, DecisionRequest};
 use writ_postgres::hardening::replace_own_schema_creation;
 use writ_postgres::{Analysis, ShapeTemplate, StatementHints};
@@ -131,7 +133,16 @@ impl StatementEvaluator {
         } else if text == SESSION_LOGIN_QUERY {
             self.answer_session_login_call()
         } else {
-            return None;
+            let call = RowImageCall::from_sql(text)?;
+            let planner = CallPlanner {
+                catalog: request.catalog,
+                sees_all_changes: may_read_catalog(self.inputs.authorization().actor()),
+                visible_columns: &|table| self.visible_columns(table),
+            };
+            match planner.plan(&call) {
+                Ok(planned) => planned,
+                Err(denial) => return Some(self.refuse_row_image_call(text, denial, request)),
+            }
         };
 
         let mut decision =
@@ -140,6 +151,20 @@ impl StatementEvaluator {
         decision.qualified = Some(sql_bytes(replacement));
         decision.stop_request = stop_request;
         Some(decision)
+    }
+
+    fn refuse_row_image_call(
+        &self,
+        text: &str,
+        denial: Denial,
+        request: &DecisionRequest<'_>,
+    ) -> PostgresDecision {
+        let mut facts = opaque_facts(OpaqueReason::UnknownNode(denial.reason.clone()));
+        facts.statements = 1;
+
+        let decision = builtin_denial(ROW_IMAGES_RULE, denial, request.policy.subject.epoch);
+        let outcome = DecisionOutcome::new(facts, decision, sqlstate::REFUSED);
+        self.build_decision(text.as_bytes(), None, outcome, None, request, None)
     }
 
     /// Returns a template that applies `decision` to other statements of the same shape. A statement
@@ -338,8 +363,14 @@ impl StatementEvaluator {
 
         let redacts_record = policies.redacts_record(&outcome.decision.rules);
         let trigger_writes = writ_postgres::trigger_writes(&outcome.facts, catalog, names);
-        let mut decision =
-            statement_profile::build_decision(text, outcome, &trigger_writes, masks, sensitive);
+        let mut decision = statement_profile::build_decision(
+            text,
+            outcome,
+            &trigger_writes,
+            masks,
+            sensitive,
+            catalog,
+        );
         decision.inputs = inputs;
         decision.row_estimate = row_estimate;
 
@@ -364,6 +395,7 @@ impl StatementEvaluator {
         // A rule can keep the SQL and its values out of the audit record.
         if redacts_record {
             decision.redact_binds = true;
+            decision.recorded_keys = None;
             if let Some(redacted_profile) = decision.profile.without_text() {
                 decision.common.profile = redacted_profile;
             }
@@ -443,6 +475,7 @@ impl StatementEvaluator {
             &[],
             &ColumnMasks::default(),
             self.sensitive_columns(),
+            self.catalog(),
         )
     }
 }

@@ -5,12 +5,13 @@ use writ_audit::record::{self, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
 use writ_decision::SensitiveColumns;
 use writ_decision::sensitivity::columns_read_through_safe_views;
-use writ_enforcement::StatementDecision;
 use writ_enforcement::profile::{
     may_copy_sensitive, may_involve_sensitive_columns, new_statement_profile,
     relations_for_audit_record, statement_text_for_record, touched_columns,
 };
-use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, RelationUse, StatementFacts};
+use writ_enforcement::{RecordedKeys, StatementDecision};
+use writ_model::facts::harmless_keys::HarmlessKeys;
+use writ_model::{Catalog, ColumnMasks, ColumnRef, OpaqueReason, RelationUse, StatementFacts};
 use writ_postgres::decision::DecisionOutcome;
 
 use crate::gate::{LazyAsciiSql, PostgresDecision};
@@ -26,6 +27,7 @@ pub(super) fn build_decision(
     trigger_writes: &[RelationUse],
     masks: &ColumnMasks,
     sensitive: &SensitiveColumns,
+    catalog: &Catalog,
 ) -> PostgresDecision {
     let is_masked = outcome.reads_masked_values();
     let DecisionOutcome {
@@ -40,10 +42,15 @@ pub(super) fn build_decision(
     let touched = touched_columns(&profile);
 
     // The record omits literals and bind values if they may be sensitive.
+    let has_program_values = outcome.flows.as_ref().is_some_and(|it| it.may_have_program_values());
     let redact_binds = may_involve_sensitive_columns(&touched, &facts)
         || may_copy_sensitive(&policy, &facts)
-        || outcome.flows.as_ref().is_some_and(|flows| flows.may_have_program_values());
+        || has_program_values;
     profile.text = sql_for_audit_record(text, &facts, redact_binds);
+    let mut recorded_keys = None;
+    if redact_binds && !has_program_values {
+        recorded_keys = keep_harmless_keys(&mut profile, text, &facts, catalog, sensitive);
+    }
     if redact_binds {
         redact_profile(&mut profile, &facts);
     }
@@ -84,8 +91,27 @@ pub(super) fn build_decision(
             disclosure: None,
             flows: outcome.flows,
             redact_binds,
+            recorded_keys,
         },
     }
+}
+
+/// Puts the values of harmless keys back into the redacted SQL of `profile`. Returns what else the record keeps of them.
+fn keep_harmless_keys(
+    profile: &mut StatementProfile,
+    text: &[u8],
+    facts: &StatementFacts,
+    catalog: &Catalog,
+    sensitive: &SensitiveColumns,
+) -> Option<std::sync::Arc<RecordedKeys>> {
+    let TextValue::Clear(recorded) = &mut profile.text else { return None };
+    let keys = HarmlessKeys::of_statement(facts, catalog, |it| !sensitive.tags(it).is_empty())?;
+
+    let text = std::str::from_utf8(text).ok()?;
+    let (sql, values) =
+        writ_postgres::redact_literals_except_keys(text, &keys, RecordedKeys::may_keep)?;
+    *recorded = sql;
+    RecordedKeys::new(keys, values)
 }
 
 /// Records the columns that the statement reads through safe views as unmasked, because its result has their real values or

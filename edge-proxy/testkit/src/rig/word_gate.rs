@@ -314,6 +314,7 @@ impl WordGate {
                 inputs: None,
                 touched_columns: Arc::clone(&self.behavior.touched_columns),
                 redact_binds: false,
+                recorded_keys: None,
                 may_sync_at_commit: word == "strictrows",
                 is_measured: false,
                 disclosure: None,

@@ -60,6 +60,7 @@ fn decision(text: &str) -> Arc<PostgresDecision> {
             inputs: None,
             touched_columns: Arc::from([]),
             redact_binds: false,
+            recorded_keys: None,
             may_sync_at_commit: false,
             is_measured: false,
             disclosure: None,

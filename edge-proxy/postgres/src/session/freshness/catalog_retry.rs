@@ -30,7 +30,8 @@ fn may_change_with_newer_catalog(decision: &PostgresDecision) -> bool {
         | R::Limit(_)
         | R::UnknownNode(_)
         | R::DynamicSql(_)
-        | R::UnverifiedCall(_) => false,
+        | R::UnverifiedCall(_)
+        | R::Undo(_) => false,
     };
 
     let opaque = &decision.facts.opaque;

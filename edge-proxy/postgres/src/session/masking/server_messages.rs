@@ -6,6 +6,8 @@ use writ_enforcement::DiagnosticMessage;
 use writ_model::StatementKind;
 use writ_model::sqlstate::SqlState;
 
+use writ_postgres::decision::row_images::is_refusal_of_undo;
+
 use crate::gate::Gate;
 use crate::message_redaction::{REDACTION_MARKER, RedactionRules, redact_message, redact_quoted};
 use crate::screen::ValueDetector;
@@ -104,6 +106,9 @@ fn may_be_raised_with_masked_value(
     let context = String::from_utf8_lossy(frame::error_field(body, b'W').unwrap_or_default());
     let running = replies.pending.front().and_then(PendingReply::running_statement);
     let statement = running.map(|run| &*run.decision.facts);
+    if statement.is_some_and(|facts| is_refusal_of_undo(facts, &context)) {
+        return false;
+    }
     may_reveal_masked_values(gate, replies, ddl_race)
         || gate.may_raise_masked_value(&context, statement)
 }

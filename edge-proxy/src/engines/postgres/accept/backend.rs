@@ -45,6 +45,22 @@ pub(super) fn principal_startup_parameters(
     mask_parameters(mask_key, gate.has_masked_data()).chain(role).collect()
 }
 
+/// Returns the startup parameter that turns on the capture of row images. Its value becomes their label.
+pub(super) fn row_images_parameter(
+    principal: &PrincipalId,
+    delegation: Option<&writ_model::Delegation>,
+    session: Option<&writ_model::SessionId>,
+) -> (String, String) {
+    let parts = [
+        Some(principal.to_string()),
+        delegation.map(|it| it.person.to_string()),
+        delegation.map(|it| it.id.to_string()),
+        session.map(ToString::to_string),
+    ];
+    let label = parts.map(|part| part.unwrap_or_else(|| "-".to_owned())).join(" ");
+    ("writ.images".to_owned(), label)
+}
+
 /// Checks that the server reports the expected role, in case an intermediary dropped or changed the
 /// parameter.
 pub(super) fn verify_server_reported_role(

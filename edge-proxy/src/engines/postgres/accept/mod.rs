@@ -515,6 +515,10 @@ impl PostgresAcceptor {
         let mut parameters =
             requested.into_upstream_parameters(principal, session_id, label.as_ref(), is_read_only);
         parameters.extend(backend::principal_startup_parameters(gate, &self.shared.mask_key));
+        if terms.has_row_images {
+            let delegation = client.identity.delegation();
+            parameters.push(backend::row_images_parameter(principal, delegation, session_id));
+        }
 
         // A principal may cancel or terminate its own sessions, so the gate must recognize them.
         let ownership_check = self.shared.login.sessions.session_ownership_check(principal.clone());

@@ -6,6 +6,7 @@ mod deployments;
 pub(super) mod dry_run;
 mod estimate;
 mod roles;
+mod row_images;
 pub(crate) mod sample;
 pub(super) mod served;
 pub(super) mod session_connection;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use writ_decision::sensitivity::KnownColumns;
 use writ_edge_postgres::policy_gate::hardening::LimitedRoles;
 use writ_edge_postgres::policy_gate::state::DatabaseState;
@@ -19,6 +20,7 @@ use super::catalog_reader::start_watching;
 use super::dry_run::DryRuns;
 use super::roles::grants::RoleStates;
 use super::roles::{FollowedRoles, RoleUpkeep, run_role_upkeep_loop};
+use super::row_images::run_row_image_upkeep_loop;
 use crate::database::DatabaseView;
 use crate::database::override_bindings::OverrideBindingStore;
 use crate::database::registry::served::ServedDatabase;
@@ -37,6 +39,8 @@ pub(crate) struct PostgresDatabase {
     override_bindings: Mutex<OverrideBindingStore>,
     pool: Option<Arc<ConnectionPool>>,
     pub(crate) dry_runs: DryRuns,
+    /// Wakes the task that adds new tables to the row images.
+    state_changed: Arc<Notify>,
 }
 
 impl PostgresDatabase {
@@ -65,12 +69,17 @@ impl PostgresDatabase {
             override_bindings: Mutex::new(override_bindings),
             pool: start_pool(setup),
             dry_runs: DryRuns::default(),
+            state_changed: Arc::default(),
         });
 
         // The repair task holds only a weak reference, so it does not keep the database alive.
         let roles_changed = Arc::clone(&served.roles.changed);
         let repair_loop = run_role_upkeep_loop(Arc::downgrade(&served), roles_changed);
         served.abort_on_drop(tokio::spawn(repair_loop));
+
+        let state_changed = Arc::clone(&served.state_changed);
+        let images_loop = run_row_image_upkeep_loop(Arc::downgrade(&served), state_changed);
+        served.abort_on_drop(tokio::spawn(images_loop));
         served
     }
 
@@ -141,6 +150,7 @@ impl ServedDatabase for PostgresDatabase {
         // Publish the state, and wake the task that repairs privileges.
         self.state.store(Some(Arc::new(state)));
         self.roles.changed.notify_one();
+        self.state_changed.notify_one();
     }
 
     fn clear_state(&self) {

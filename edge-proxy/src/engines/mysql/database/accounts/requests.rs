@@ -29,6 +29,9 @@ impl RoleManager for MysqlDatabase {
         &self,
         request: RoleRequest,
     ) -> Result<RoleReport, RoleSetupError> {
+        if request.action == RoleAction::SetUpRowImages {
+            return Err(RoleSetupError::failed("Writ has no row images for MySQL or MariaDB"));
+        }
         if request.action == RoleAction::ListDerivedMasks {
             let tables = &self.current_state()?.tables;
             let catalog = &tables.catalog.shared;
@@ -51,7 +54,7 @@ impl RoleManager for MysqlDatabase {
         // Planning can take long, so it does not hold the lock that sessions wait for.
         let _updating = self.accounts.lock.lock().await;
         match request.action {
-            RoleAction::Plan | RoleAction::ListDerivedMasks => {}
+            RoleAction::Plan | RoleAction::ListDerivedMasks | RoleAction::SetUpRowImages => {}
             RoleAction::Check => self.check_accounts(&server, &needed, &mut report).await?,
             RoleAction::Script => {
                 report.script = self.setup_script(&server, &needed, request.takes_over).await?;

@@ -48,11 +48,22 @@ impl RoleManager for PostgresDatabase {
         &self,
         request: RoleRequest,
     ) -> Result<RoleReport, RoleSetupError> {
-        if request.action == RoleAction::ListDerivedMasks {
-            let derived_masks = self.list_derived_masks().await?;
-            return Ok(RoleReport { derived_masks, ..RoleReport::default() });
+        match (request.action, &request.row_images) {
+            (RoleAction::SetUpRowImages, Some(setup)) => self.set_up_row_images(setup).await,
+            (RoleAction::ListDerivedMasks, _) => {
+                let derived_masks = self.list_derived_masks().await?;
+                Ok(RoleReport { derived_masks, ..RoleReport::default() })
+            }
+            _ => self.check_or_set_up_roles(request).await,
         }
+    }
+}
 
+impl PostgresDatabase {
+    async fn check_or_set_up_roles(
+        &self,
+        request: RoleRequest,
+    ) -> Result<RoleReport, RoleSetupError> {
         // If the main login does not own the tables, a column that is classified later stays closed until the next set-up.
         let grants_once = matches!(request.action, RoleAction::Script | RoleAction::Apply);
         // A check before the roles take effect must see the masks that they will have.
@@ -75,7 +86,7 @@ impl RoleManager for PostgresDatabase {
         // Planning can take long, so it does not hold the lock that sessions wait for.
         let mut base_roles = Vec::new();
         match request.action {
-            RoleAction::Plan | RoleAction::ListDerivedMasks => {}
+            RoleAction::Plan | RoleAction::ListDerivedMasks | RoleAction::SetUpRowImages => {}
             RoleAction::Check => {
                 let _setting_up = self.roles.setup_lock.lock().await;
                 let inspection = self.check_roles(&setup, &roles).await?;

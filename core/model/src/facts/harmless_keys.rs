@@ -1,0 +1,254 @@
+//! Finds the values that a statement compares with a harmless key. They say which rows it was about, so its audit record
+//! keeps them even if it omits all other values.
+
+use std::collections::BTreeSet;
+
+use crate::implicit_code::RelationConstraintKind;
+use crate::{Catalog, ColumnRef, StatementFacts, StatementKind};
+
+/// The longest value that is kept, in bytes.
+pub const KEY_VALUE_BYTES_MAX: usize = 200;
+/// The words after which a condition starts.
+const CONDITION_STARTS: [&str; 5] = ["where", "on", "and", "or", "("];
+
+/// The role of a token in a comparison.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TokenRole {
+    /// A string or a number.
+    Literal,
+    /// A parameter, with its position counted from 0.
+    Parameter(u32),
+    /// A name, a keyword or punctuation.
+    Other,
+}
+
+/// A token of a statement, in any engine's syntax.
+#[derive(Debug, Clone, Copy)]
+pub struct SqlToken<'a> {
+    /// The token as it is written.
+    pub text: &'a str,
+    /// Its role.
+    pub role: TokenRole,
+}
+
+/// The names of a statement's key columns that are not sensitive, in lowercase.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HarmlessKeys(BTreeSet<String>);
+
+/// The values that a statement compares with [`HarmlessKeys`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyValues {
+    /// The positions of the literals among the tokens.
+    pub literals: BTreeSet<usize>,
+    /// The positions of the parameters that the statement uses for nothing else.
+    pub parameters: BTreeSet<u32>,
+}
+
+impl HarmlessKeys {
+    /// Returns the untagged primary, unique and foreign keys that a statement uses. Returns `None` if it has none, or if
+    /// a name in its SQL could stand for another column.
+    #[must_use]
+    pub fn of_statement(
+        facts: &StatementFacts,
+        catalog: &Catalog,
+        is_tagged: impl Fn(&ColumnRef) -> bool,
+    ) -> Option<Self> {
+        use RelationConstraintKind as C;
+        use StatementKind as K;
+
+        let only_uses_rows = facts
+            .kinds
+            .iter()
+            .all(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete));
+        if !only_uses_rows || !facts.opaque.is_empty() {
+            return None;
+        }
+
+        let mut keys = BTreeSet::new();
+        let mut tagged = BTreeSet::new();
+        for used in facts.reads.iter().chain(&facts.writes) {
+            let relation =
+                catalog.relation_by_oid(used.oid).filter(|it| it.definition.is_none())?;
+            let own = catalog.constraints(used.oid).filter(|it| it.relation == used.oid);
+            let constraints =
+                own.filter(|it| matches!(it.kind, C::Primary | C::Unique | C::Foreign));
+            let key_numbers: BTreeSet<i16> =
+                constraints.flat_map(|it| it.columns.iter().copied()).collect();
+
+            for column in relation.columns.iter().filter(|it| used.columns.contains(&it.name)) {
+                let name = ColumnRef {
+                    schema: relation.schema.clone(),
+                    relation: relation.name.clone(),
+                    column: column.name.clone(),
+                };
+                if is_tagged(&name) {
+                    tagged.insert(column.name.to_lowercase());
+                } else if key_numbers.contains(&column.number) {
+                    keys.insert(column.name.to_lowercase());
+                }
+            }
+        }
+
+        keys.retain(|name| !tagged.contains(name));
+        (!keys.is_empty()).then_some(Self(keys))
+    }
+
+    /// Finds the values in the conditions `key = value`, `key = ANY (value)` and `key IN (values)`.
+    #[must_use]
+    pub fn find_values(&self, tokens: &[SqlToken<'_>]) -> KeyValues {
+        let tokens = TokenList(tokens);
+        if tokens.may_rename_columns() {
+            return KeyValues::default();
+        }
+
+        let mut compared = BTreeSet::new();
+        for at in 0..tokens.0.len() {
+            let is_key = self.0.iter().any(|name| tokens.is(at, name));
+            if is_key && tokens.starts_condition(at) {
+                compared.extend(tokens.compared_values(at));
+            }
+        }
+
+        let mut values = KeyValues::default();
+        let mut other_parameters = BTreeSet::new();
+        for (at, token) in tokens.0.iter().enumerate() {
+            match (token.role, compared.contains(&at)) {
+                (TokenRole::Literal, true) => _ = values.literals.insert(at),
+                (TokenRole::Parameter(position), true) => _ = values.parameters.insert(position),
+                (TokenRole::Parameter(position), false) => _ = other_parameters.insert(position),
+                (TokenRole::Literal, false) | (TokenRole::Other, _) => {}
+            }
+        }
+        values.parameters.retain(|position| !other_parameters.contains(position));
+        values
+    }
+}
+
+#[derive(Clone, Copy)]
+struct TokenList<'t, 'a>(&'t [SqlToken<'a>]);
+
+impl TokenList<'_, '_> {
+    /// Returns true if the token at `at` is `word`, whatever its case and its quotes.
+    fn is(self, at: usize, word: &str) -> bool {
+        let token = self.0.get(at).filter(|it| it.role == TokenRole::Other);
+        token.is_some_and(|it| it.text.trim_matches(['"', '`']).eq_ignore_ascii_case(word))
+    }
+
+    /// Returns true if a name in a condition can be an alias, and so stand for any value. That needs WITH, HAVING, or a
+    /// parenthesis among the tables, as that of a derived table, a function or a list of column aliases.
+    fn may_rename_columns(self) -> bool {
+        let is_any = |at: usize, words: &[&str]| words.iter().any(|word| self.is(at, word));
+
+        let mut lists_tables = false;
+        for at in 0..self.0.len() {
+            if is_any(at, &["with", "having"]) {
+                return true;
+            }
+            if is_any(at, &["from", "join", "using", "update"]) {
+                lists_tables = true;
+            } else if is_any(at, &["where", "set"]) {
+                lists_tables = false;
+            }
+
+            let is_in_condition =
+                is_any(at.wrapping_sub(1), &["on", "and", "or", "in", "using", "("])
+                    && !is_any(at + 1, &["select", "values", "table"]);
+            if lists_tables && self.is(at, "(") && !is_in_condition {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns true if the column whose last name is at `at` is the whole left side of a condition.
+    fn starts_condition(self, mut at: usize) -> bool {
+        while at >= 2 && self.is(at - 1, ".") {
+            at -= 2;
+        }
+        CONDITION_STARTS.iter().any(|word| self.is(at.wrapping_sub(1), word))
+    }
+
+    /// Returns the positions of the values with which the column at `column_at` is compared.
+    fn compared_values(self, column_at: usize) -> Vec<usize> {
+        let operator_at = column_at + 1;
+        let mut at = match (self.is(operator_at, "="), self.is(operator_at + 1, "any")) {
+            (true, true) => operator_at + 3,
+            (true, false) => {
+                return Vec::from_iter(self.end_of_value(operator_at + 1).map(|_| operator_at + 1));
+            }
+            (false, _) if self.is(operator_at, "in") => operator_at + 2,
+            (false, _) => return Vec::new(),
+        };
+
+        let mut positions = Vec::new();
+        while let Some(end) = self.end_of_value(at) {
+            positions.push(at);
+            if !self.is(end, ",") {
+                break;
+            }
+            at = end + 1;
+        }
+        positions
+    }
+
+    /// Returns the position after the value at `at` and its cast, unless that value is only part of an expression.
+    fn end_of_value(self, at: usize) -> Option<usize> {
+        self.0.get(at).filter(|it| it.role != TokenRole::Other)?;
+        let end = if self.is(at + 1, "::") { at + 3 } else { at + 1 };
+
+        let Some(next) = self.0.get(end) else { return Some(end) };
+        let is_delimiter =
+            next.text.starts_with(|it: char| it.is_alphabetic() || "),;[".contains(it));
+        (next.role == TokenRole::Other && is_delimiter).then_some(end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the kept values of SQL whose tokens are separated by spaces.
+    fn kept(sql: &str) -> String {
+        let to_token = |text| {
+            let role = match str::strip_prefix(text, '$') {
+                Some(number) => TokenRole::Parameter(number.parse().expect("a number")),
+                None if str::starts_with(text, char::is_numeric) => TokenRole::Literal,
+                None => TokenRole::Other,
+            };
+            SqlToken { text, role }
+        };
+        let tokens: Vec<SqlToken<'_>> = sql.split(' ').map(to_token).collect();
+        let values = HarmlessKeys(["id".to_owned()].into()).find_values(&tokens);
+
+        let literals = values.literals.iter().map(|at| tokens[*at].text.to_owned());
+        literals
+            .chain(values.parameters.iter().map(|it| format!("${it}")))
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
+    #[test]
+    fn only_the_values_of_a_whole_comparison_with_the_key_are_kept() {
+        for (sql, expected) in [
+            ("UPDATE t SET ssn = 1 , id = 2 WHERE \"t\" . \"id\" = 3 AND ssn = 4", "3"),
+            (
+                "SELECT ssn FROM t WHERE ( id IN ( 1 , 2 , ssn , 3 ) OR ID = ANY ( $1 :: int [ ] ) )",
+                "1 2 $1",
+            ),
+            ("SELECT id AS id FROM t WHERE id = $1 :: int AND ssn = $2 LIMIT 1", "$1"),
+            ("UPDATE t SET ssn = $1 WHERE id = $1", ""),
+            ("SELECT ssn FROM t WHERE ssn - id = 1 OR id = 2 - ssn OR id > 3", ""),
+            (
+                "SELECT 1 FROM t JOIN u ON ( t . id = u . t ) WHERE t . id IN ( SELECT t FROM v WHERE id = 5 )",
+                "5",
+            ),
+            ("SELECT 1 FROM ( SELECT ssn id , id n FROM t ) d WHERE id = 5", ""),
+            ("SELECT 1 FROM t c ( a , id ) WHERE id = 5", ""),
+            ("WITH d ( id ) AS ( SELECT ssn FROM t ) SELECT 1 FROM d WHERE id = 5", ""),
+            ("DELETE FROM t USING ( SELECT ssn id FROM t ) d WHERE d . id = 5", ""),
+            ("SELECT ssn id FROM t HAVING ( id = 5 )", ""),
+        ] {
+            assert_eq!(kept(sql), expected, "{sql}");
+        }
+    }
+}

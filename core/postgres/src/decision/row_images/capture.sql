@@ -1,0 +1,125 @@
+-- One changed row, or a marker that says something about a whole change. A change is one transaction.
+CREATE TABLE IF NOT EXISTS writ.images (
+    change bigint NOT NULL DEFAULT txid_current(),
+    at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    -- The principal, the person that it acts for, the delegation and the session, separated by spaces.
+    label text NOT NULL,
+    relation oid,
+    layout bigint,
+    -- True if a trigger has written the row. A foreign key's action does not count as one.
+    is_nested boolean,
+    old_row text,
+    new_row text,
+    checksum bigint,
+    marker text CHECK (marker IN ('truncated', 'too large', 'erased', 'undo')),
+    undoes bigint[]
+);
+CREATE INDEX IF NOT EXISTS images_change ON writ.images (change);
+CREATE INDEX IF NOT EXISTS images_undo ON writ.images (change) WHERE marker = 'undo';
+
+-- The planner's statistics would keep copies of the values.
+ALTER TABLE writ.images ALTER old_row SET STATISTICS 0, ALTER new_row SET STATISTICS 0, ALTER checksum SET STATISTICS 0;
+-- The compressed size of an image would tell whether a value that the writer has chosen resembles a masked one.
+ALTER TABLE writ.images ALTER old_row SET STORAGE EXTERNAL, ALTER new_row SET STORAGE EXTERNAL;
+
+-- Identifies a table's columns and their types. An image can be read only under the layout that it was written with.
+-- A restored dump has other OIDs, so the layout includes that of the images.
+CREATE OR REPLACE FUNCTION writ.layout(wanted oid) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (SELECT hashtextextended(string_agg(concat_ws(' ', attnum, atttypid, atttypmod), ',' ORDER BY attnum), 'writ.images'::regclass::oid::bigint)
+        FROM pg_attribute WHERE attrelid = wanted AND attnum > 0 AND NOT attisdropped);
+END $$;
+
+CREATE OR REPLACE FUNCTION writ.checksum(old_row text, new_row text) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT hashtextextended(coalesce(old_row, '') || '>' || coalesce(new_row, ''), 0)
+$$;
+
+-- The fixed settings make the text of a row independent of the session.
+CREATE OR REPLACE FUNCTION writ.capture() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET DateStyle = 'ISO, YMD' SET IntervalStyle = postgres SET TimeZone = UTC
+SET extra_float_digits = 3 SET bytea_output = hex SET lc_monetary = 'C' AS $$
+DECLARE
+    images_max CONSTANT bigint := 250000;
+    -- A reset returns the value that the edge has sent at login, whatever the session has set since.
+    session_label text := set_config('writ.images', NULL, true);
+    image_count bigint := coalesce(nullif(current_setting('writ.image_count', true), ''), '0')::bigint + 1;
+    old_text text;
+    new_text text;
+BEGIN
+    IF TG_OP = 'TRUNCATE' THEN
+        INSERT INTO writ.images (label, relation, marker) VALUES (session_label, TG_RELID, 'truncated');
+        RETURN NULL;
+    END IF;
+
+    PERFORM set_config('writ.image_count', image_count::text, true);
+    IF image_count = images_max + 1 THEN
+        INSERT INTO writ.images (label, marker) VALUES (session_label, 'too large');
+    ELSIF image_count <= images_max THEN
+        old_text := textin(record_out(OLD));
+        new_text := textin(record_out(NEW));
+        INSERT INTO writ.images (label, relation, layout, is_nested, old_row, new_row, checksum)
+        VALUES (session_label, TG_RELID, writ.layout(TG_RELID), pg_trigger_depth() > 1, old_text, new_text,
+            writ.checksum(old_text, new_text));
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Returns the tables that lack a working capture trigger. Partitions have their own, so their parents need none.
+CREATE OR REPLACE FUNCTION writ.uncovered_tables() RETURNS SETOF regclass LANGUAGE sql STABLE
+SET search_path = pg_catalog, pg_temp AS $$
+    SELECT c.oid::regclass FROM pg_class AS c
+    WHERE c.relkind = 'r' AND c.relpersistence <> 't' AND c.oid >= 16384 AND c.relnamespace <> 'writ'::regnamespace
+        AND 2 > (SELECT count(*) FROM pg_trigger AS t
+            WHERE t.tgrelid = c.oid AND t.tgfoid = 'writ.capture'::regproc AND t.tgenabled IN ('O', 'A'))
+$$;
+
+-- Adds the triggers to a table. Returns false if the table is locked, or if the caller may not do that.
+CREATE OR REPLACE FUNCTION writ.cover(wanted regclass) RETURNS boolean LANGUAGE plpgsql
+SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    -- No statement can make a setting NULL again, so a session cannot turn the capture off.
+    action CONSTANT text := 'WHEN (current_setting(''writ.images'', true) IS NOT NULL) EXECUTE FUNCTION writ.capture()';
+BEGIN
+    EXECUTE format('CREATE OR REPLACE TRIGGER writ_images AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW %s', wanted, action);
+    EXECUTE format('CREATE OR REPLACE TRIGGER writ_truncate AFTER TRUNCATE ON %s FOR EACH STATEMENT %s', wanted, action);
+    RETURN true;
+EXCEPTION WHEN insufficient_privilege OR lock_not_available OR undefined_table OR syntax_error THEN
+    RETURN false;
+END $$;
+
+-- Replaces the images of some changes with a marker, so that an undo of their delegation does not skip them unnoticed.
+CREATE OR REPLACE FUNCTION writ.erase(changes bigint[]) RETURNS bigint LANGUAGE sql
+SET search_path = pg_catalog, pg_temp AS $$
+    WITH removed AS (
+        DELETE FROM writ.images WHERE change = ANY (changes) AND (marker IS NULL OR marker = 'truncated') RETURNING change, at, label
+    ), marked AS (
+        INSERT INTO writ.images (change, at, label, marker)
+        SELECT change, min(at), min(label), 'erased' FROM removed GROUP BY change RETURNING 1
+    )
+    SELECT count(*) FROM marked
+$$;
+
+-- Returns the changes whose time is up. Those of one delegation expire together.
+CREATE OR REPLACE FUNCTION writ.expired_changes() RETURNS SETOF bigint LANGUAGE sql STABLE
+SET search_path = pg_catalog, pg_temp AS $$
+    SELECT unnest(array_agg(DISTINCT change)) FROM writ.images
+    GROUP BY coalesce(nullif(split_part(label, ' ', 3), '-'), change::text)
+    HAVING max(at) < now() - (SELECT retention FROM writ.settings())
+$$;
+
+-- Deletes the expired changes, and erases the oldest ones that exceed the size limit.
+CREATE OR REPLACE FUNCTION writ.expire() RETURNS void LANGUAGE plpgsql
+SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    row_overhead CONSTANT int := 150;
+    bytes_max bigint := (SELECT s.bytes_max FROM writ.settings() AS s);
+BEGIN
+    DELETE FROM writ.images WHERE change = ANY (ARRAY(SELECT writ.expired_changes()));
+
+    PERFORM writ.erase(ARRAY(
+        SELECT change FROM (
+            SELECT change, sum(sum(row_overhead + coalesce(pg_column_size(old_row), 0) + coalesce(pg_column_size(new_row), 0)))
+                OVER (ORDER BY max(at) DESC) AS bytes_with_newer
+            FROM writ.images WHERE marker IS NULL GROUP BY change) AS sized
+        WHERE bytes_with_newer > bytes_max));
+END $$;
