@@ -109,7 +109,7 @@ def test_a_person_authorizes_confirms_reviews_and_stops_an_agent_in_the_console(
     page.goto("/agents?person=dana")
     row = " ".join(page.get_by_role("row").filter(has_text="DELETE FROM by_oauth").first.inner_text().split())
     assert all(part in row for part in ["empty the <b>test</b> table", "dana confirmed", "dbora approved"]), row
-    page.get_by_role("row").filter(has_text="empty the").get_by_role("button", name="Stop").click()
+    page.get_by_role("row").filter(has_text="empty the").get_by_role("button", name="Stop", exact=True).click()
     until("the delegation to end", lambda: "empty the" not in dev.writ("agent", "list", token="DEVELOPER").stdout)
     stranger = open_console(dev, chromium, "ANALYST")
     stranger.goto("/agents")

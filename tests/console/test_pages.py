@@ -27,7 +27,7 @@ HOSTILE = [
 ]
 HIDDEN = "\u202e\u2066\u2069\u200b\u200d\ufeff\u2028"
 PAGES = ["/", "/connect?database=prod/shop", "/request-access", "/slack", "/query", "/data?list=harmless", "/access/invite", "/access/principal?id=user:dana",
-         "/inbox", "/inbox?view=decided", "/inbox/reviews", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/rules", "/rules/access", "/data", "/access",
+         "/inbox", "/inbox?view=decided", "/inbox/reviews", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/changes", "/rules", "/rules/access", "/data", "/access",
          "/access/principals", "/access/principals?kind=agent", "/access/disable?id=user:dana", "/system", "/nothing",
          "/alerts", "/alerts/closed", "/alerts/rules", "/disclosures", "/disclosures/exposure",
          "/data/readers?database=shop&schema=public&table=customers&column=ssn"]

@@ -22,7 +22,7 @@ use crate::csv::CsvFile;
 use crate::database_ref::DatabaseRef;
 use crate::error::{PageError, PageResult};
 use crate::result_memory::{Reservation, ResultMemory};
-use crate::user::SignedInUser;
+use crate::user::{ConsoleClient, SignedInUser};
 
 /// The time for which a result is kept.
 const RESULT_RETENTION: Duration = Duration::from_secs(10 * 60);
@@ -31,8 +31,8 @@ const HISTORY_RUNS_MAX: usize = 30;
 const RESULTS_KEPT_MAX: usize = 3;
 /// The longest statement, in bytes.
 const SQL_BYTES_MAX: usize = 64 * 1024;
-/// The longest wait for the tables of a database.
-const SCHEMA_TIMEOUT: Duration = Duration::from_secs(12);
+/// The longest wait for the data of a page, such as the tables of a database.
+const PAGE_DATA_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The values that a statement returned.
 #[derive(Clone)]
@@ -188,7 +188,7 @@ pub(crate) async fn load_schema(
 
     let no_answer =
         || tonic::Status::aborted("the edge did not answer; reload the page to try again");
-    let Ok(reply) = tokio::time::timeout(SCHEMA_TIMEOUT, first_update).await else {
+    let Ok(reply) = tokio::time::timeout(PAGE_DATA_TIMEOUT, first_update).await else {
         return Err(no_answer().into());
     };
 
@@ -197,6 +197,37 @@ pub(crate) async fn load_schema(
         Some(Update::Schema(schema)) => Ok(schema),
         Some(Update::Error(error)) => Err(tonic::Status::failed_precondition(error.message).into()),
         _ => Err(no_answer().into()),
+    }
+}
+
+/// Runs a page's own queries in one database, as the signed-in user. They are not added to the session's history.
+pub(crate) struct PageQueries<'a> {
+    pub(crate) console: &'a Console,
+    pub(crate) client: ConsoleClient,
+    pub(crate) database: &'a DatabaseRef,
+    /// The browser's address.
+    pub(crate) address: SocketAddr,
+}
+
+impl PageQueries<'_> {
+    pub(crate) async fn run(&self, sql: String) -> PageResult<v1::QueryResult> {
+        let work = Work::Statement(v1::QueryStatement { sql, is_export: false });
+        let request = query_request(self.console, self.database, self.address, work);
+        let end_of_call = CancellationToken::new();
+        let _end_call = end_of_call.clone().drop_guard();
+
+        let outcome = async {
+            let call = self.client.clone().run_query(request_stream(request, end_of_call)).await;
+            follow_updates(call, &watch::Sender::default(), &mut Vec::new()).await
+        };
+        match tokio::time::timeout(PAGE_DATA_TIMEOUT, outcome).await {
+            Ok(Ok(result)) => Ok(result),
+            Ok(Err(error)) => Err(PageError::forbidden(error.message)),
+            Err(_) => {
+                Err(tonic::Status::aborted("the edge did not answer; reload the page to try again")
+                    .into())
+            }
+        }
     }
 }
 

@@ -65,6 +65,9 @@ impl Console {
     }
 }
 
+/// A client that runs queries with a user's token.
+pub(crate) type ConsoleClient = ConsoleServiceClient<InterceptedService<Routes, TokenInterceptor>>;
+
 /// The extractor with which a handler receives its user.
 pub(crate) type CurrentUser = Extension<SignedInUser>;
 
@@ -105,9 +108,7 @@ impl SignedInUser {
     }
 
     /// Returns a client for the calls that only the console makes.
-    pub(crate) fn console_client(
-        &self,
-    ) -> ConsoleServiceClient<InterceptedService<Routes, TokenInterceptor>> {
+    pub(crate) fn console_client(&self) -> ConsoleClient {
         let service = self.console.ports.admin_service.clone();
         ConsoleServiceClient::with_interceptor(service, TokenInterceptor(self.token.clone()))
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)

@@ -68,6 +68,9 @@ pub(crate) async fn show_agents(
             (time_input("To (UTC)", "to", &filter.to))
             button.primary { "Search" }
             a.button href="/agents" { "Reset" }
+            @if !filter.delegation.is_empty() {
+                a.button href=(query_url("/changes", &[("delegation", &filter.delegation)])) { "Changed rows" }
+            }
         }
         (delegations_card)
         (runs_card)

@@ -44,6 +44,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         )
         // The query editor and its runs.
         .route("/query", get(query::show_editor).post(query::run_statement))
+        .route("/changes", get(query::changes::show_changes).post(query::changes::request_undo))
         .route("/query/template", post(query::run_template))
         .route("/query/runs/{id}", get(query::show_run))
         .route("/query/runs/{id}/cancel", post(query::cancel_run))

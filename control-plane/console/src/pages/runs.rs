@@ -36,13 +36,20 @@ fn render_status(run: &LakeRow, active: &[v1::Delegation]) -> Html {
     }
 }
 
-/// Renders the button that stops a run or an agent's delegation, if `user` may do that.
+/// Renders the buttons that stop a run or an agent's delegation, if `user` may do that.
 pub(super) fn render_stop_button(user: &SignedInUser, run: &v1::Delegation) -> Html {
+    let changes_url =
+        query_url("/changes", &[("environment", &run.environment), ("delegation", &run.id)]);
+    let has_changed_rows =
+        run.job.is_empty() && run.used.as_ref().is_some_and(|used| used.rows_changed > 0);
+
     html! {
         @if run.person == user.principal.id || user.is_in_any_group(ADMINS) {
-            form method="post" action="/agents/stop" {
+            form.buttons method="post" action="/agents/stop" {
                 (user.csrf_field())
-                button.small.danger name="id" value=(run.id) { "Stop" }
+                input type="hidden" name="id" value=(run.id);
+                button.small.danger { "Stop" }
+                @if has_changed_rows { button.small.danger name="next" value=(changes_url) { "Stop and undo" } }
             }
         }
     }

@@ -32,7 +32,7 @@ const fn nav_entry(
 
 const NAVIGATION: [NavigationEntry; 13] = [
     nav_entry("Databases", &["/", "/connect", "/request-access", "/slack"], &[], icons::DATABASE),
-    nav_entry("Query", &["/query"], &[], icons::QUERY),
+    nav_entry("Query", &["/query", "/changes"], &[], icons::QUERY),
     nav_entry("Inbox", &["/inbox", "/approvals"], &[], icons::INBOX),
     nav_entry("Dashboard", &["/dashboard"], &[], icons::CHART),
     nav_entry("Alerts", &["/alerts"], READERS, icons::WARNING),

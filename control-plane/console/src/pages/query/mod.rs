@@ -1,5 +1,6 @@
 //! The query page: an editor, the schema browser and the results of runs.
 
+pub(super) mod changes;
 mod result;
 mod schema;
 
@@ -273,6 +274,9 @@ async fn render_page(
         .toolbar {
             header.heading {
                 h1 { "Query " (view::environment_badge(&database.environment, *is_protected)) }
+            }
+            @if changes::may_have_row_images(entry) {
+                a.button href=(database.url("/changes")) { "Changes" }
             }
             (render_database_switch(&database, &databases))
         }

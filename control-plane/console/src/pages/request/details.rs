@@ -1,6 +1,7 @@
 //! The facts about a request, in the order in which an approver needs them.
 
 use maud::{Html, html};
+use writ_model::row_images::{RowImageCall, UndoPlan, join_numbers};
 use writ_proto::v1;
 
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted};
@@ -24,9 +25,13 @@ pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalReque
 
     html! {
         dl.facts {
-            @for (title, lines) in measured_sections {
-                @let text = html! { @for line in lines { div { (Untrusted(line)) } } };
-                (detail_entry(title, &text))
+            @if let Some(RowImageCall::Undo(plan)) = RowImageCall::from_sql(&request.statement_text) {
+                (render_undo(request, &plan))
+            } @else {
+                @for (title, lines) in measured_sections {
+                    @let text = html! { @for line in lines { div { (Untrusted(line)) } } };
+                    (detail_entry(title, &text))
+                }
             }
             (text_detail_entry("Without a tag, readable by", &approval.exposed_to))
             @if request.config.is_none() { (text_detail_entry(reason_label, &request.reason)) }
@@ -42,6 +47,18 @@ pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalReque
             (render_stated_purpose(request))
             (render_risks(approval, request))
         }
+    }
+}
+
+/// Renders what an undo reverses and what it leaves out.
+fn render_undo(request: &v1::ApprovalRequest, plan: &UndoPlan) -> Html {
+    let numbers = join_numbers(&plan.changes);
+    let database = format!("{}/{}", request.environment, request.database);
+    let url = query_url("/changes", &[("database", &database), ("changes", &numbers)]);
+
+    html! {
+        (detail_entry("Undoes", &html! { a href=(url) { "See the rows of the changes " (Excerpt(&numbers, COMMENT_CHARS_MAX)) } }))
+        @if !plan.left_out.is_empty() { (detail_entry("Leaves out", &chips(&plan.left_out))) }
     }
 }
 
