@@ -1,6 +1,7 @@
 """Equality filters on masked columns, and screening of free text in results."""
 
 import io
+import json
 
 from testkit.dev import COMPUTES_ON_MASKS, ON_MAIN_LOGIN, until
 
@@ -71,5 +72,13 @@ def test_card_numbers_and_emails_in_free_text_results_are_masked(dev):
     assert screened_counter(dev) - before >= 10
     # A user with unmasked access sees the value.
     assert CARD in dev.psql("ADMIN", shown)
+    # A value may directly follow an escape.
+    dev.direct(f"UPDATE remarks SET remark = E'card\\n{CARD}\\t113-17-1017\\n{MAIL}' WHERE id = 1")
+    cursor.execute("SELECT to_json(remark), to_json(remark)::text FROM remarks WHERE id = 1")
+    as_json, as_text = cursor.fetchone()
+    cursor.copy_expert("COPY (" + shown + ") TO STDOUT", copied)
+    assert as_json == "card\n1111 1111 1111 1111\t111-11-1111\n**.******@*******.***"
+    assert json.loads(as_text).count("\n") == 2
+    assert not any(part in as_text + copied.getvalue() for part in ("4111", "1017", "canary"))
     connection.close()
     dev.direct("DROP TABLE remarks")

@@ -54,25 +54,72 @@ pub fn redact_found_values(
     }
 
     let mut masked_ranges: Vec<Range<usize>> = Vec::new();
-    detect.find(value, &mut |tag, range| {
+    let mut note_match = |tag, range| {
         if masked_tags.contains(&tag) {
             masked_ranges.push(range);
         }
-    });
+    };
+    detect.find(value, &mut note_match);
+    // In JSON and in COPY's text, the letter of `\n` would join the value that follows it. Any
+    // column can hold such text.
+    if value.contains(&b'\\') {
+        detect.find(&without_escapes(value), &mut note_match);
+    }
 
     // Each match is overwritten in place, so the value keeps its length.
     for range in &masked_ranges {
-        let matched_bytes = value.get_mut(range.clone()).unwrap_or_default();
         if is_json {
-            redact_json_match(matched_bytes);
+            let start = start_of_json_escape(value, range.start);
+            redact_json_match(value.get_mut(start..range.end).unwrap_or_default());
         } else {
-            for byte in matched_bytes {
+            // The text may be JSON too, which needs the letter of its escape.
+            let before_start = value.get(range.start.wrapping_sub(1)..).unwrap_or_default();
+            let follows_backslash =
+                matches!(before_start, [b'\\', b'b' | b'f' | b'n' | b'r' | b't', ..]);
+            let start = range.start + usize::from(follows_backslash);
+            for byte in value.get_mut(start..range.end).unwrap_or_default() {
                 *byte = redact_byte(*byte, b'*');
             }
         }
     }
 
     !masked_ranges.is_empty()
+}
+
+/// Returns a copy of `text` in which each byte of an escape such as `\n` or `\u00a0` is a line break.
+fn without_escapes(text: &[u8]) -> Vec<u8> {
+    let mut copy = text.to_vec();
+    for start in 0..text.len() {
+        let length = match text.get(start..).unwrap_or_default() {
+            [b'\\', b'b' | b'f' | b'n' | b'r' | b't' | b'v', ..] => 2,
+            [b'\\', b'u', a, b, c, d, ..]
+                if [a, b, c, d].iter().all(|it| it.is_ascii_hexdigit()) =>
+            {
+                6
+            }
+            _ => continue,
+        };
+        copy.get_mut(start..start + length).unwrap_or_default().fill(b'\n');
+    }
+    copy
+}
+
+/// Returns the position of the backslash if `position` is within an escape of the JSON `text`, and otherwise `position`.
+fn start_of_json_escape(text: &[u8], position: usize) -> usize {
+    for start in position.saturating_sub(5)..position {
+        let (before, rest) = text.split_at_checked(start).unwrap_or_default();
+        let length = match rest {
+            [b'\\', b'u', ..] => 6,
+            [b'\\', ..] => 2,
+            _ => continue,
+        };
+
+        let backslashes_before = before.iter().rev().take_while(|it| **it == b'\\').count();
+        if backslashes_before.is_multiple_of(2) && position < start + length {
+            return start;
+        }
+    }
+    position
 }
 
 fn redact_byte(byte: u8, digit: u8) -> u8 {
