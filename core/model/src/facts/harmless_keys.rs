@@ -93,7 +93,7 @@ impl HarmlessKeys {
         (!keys.is_empty()).then_some(Self(keys))
     }
 
-    /// Finds the values in the conditions `key = value`, `key = ANY (value)` and `key IN (values)`.
+    /// Finds the values in the conditions `key = value`, `value = key`, `key = ANY (value)` and `key IN (values)`.
     #[must_use]
     pub fn find_values(&self, tokens: &[SqlToken<'_>]) -> KeyValues {
         let tokens = TokenList(tokens);
@@ -106,6 +106,8 @@ impl HarmlessKeys {
             let is_key = self.0.iter().any(|name| tokens.is(at, name));
             if is_key && tokens.starts_condition(at) {
                 compared.extend(tokens.compared_values(at));
+            } else if is_key {
+                compared.extend(tokens.value_compared_from_left(at));
             }
         }
 
@@ -166,6 +168,24 @@ impl TokenList<'_, '_> {
             at -= 2;
         }
         CONDITION_STARTS.iter().any(|word| self.is(at.wrapping_sub(1), word))
+    }
+
+    /// Returns the position of the value in `value = column`, if that is a whole condition.
+    fn value_compared_from_left(self, column_at: usize) -> Option<usize> {
+        let mut name_at = column_at;
+        while name_at >= 2 && self.is(name_at - 1, ".") {
+            name_at -= 2;
+        }
+        let value_at = name_at.checked_sub(2)?;
+
+        // The AND of a BETWEEN starts no condition.
+        let has_between = (0..value_at).any(|at| self.is(at, "between"));
+        let is_start = self.starts_condition(value_at) && !has_between;
+        let is_end = column_at + 1 == self.0.len()
+            || [")", ";", "and", "or", "order", "limit"]
+                .iter()
+                .any(|it| self.is(column_at + 1, it));
+        (is_start && self.is(name_at - 1, "=") && is_end).then_some(value_at)
     }
 
     /// Returns the positions of the values with which the column at `column_at` is compared.
@@ -236,6 +256,8 @@ mod tests {
                 "1 2 $1",
             ),
             ("SELECT id AS id FROM t WHERE id = $1 :: int AND ssn = $2 LIMIT 1", "$1"),
+            ("SELECT ssn FROM t WHERE 1 = t . id OR ssn - 2 = id OR 3 = id + ssn", "1"),
+            ("SELECT ssn FROM t WHERE ssn BETWEEN 1 AND 2 = id", ""),
             ("UPDATE t SET ssn = $1 WHERE id = $1", ""),
             ("SELECT ssn FROM t WHERE ssn - id = 1 OR id = 2 - ssn OR id > 3", ""),
             (
