@@ -2,10 +2,12 @@
 
 import subprocess
 import threading
+from unittest.mock import ANY
 
 import pytest
 
 from agents.delegation import Delegation, from_lake
+from changes.helpers import Undo, changes, rows_of
 from console.browsing import open_console, shows
 from testkit.dev import COMPUTES_ON_MASKS, pgbench, until
 
@@ -69,7 +71,7 @@ def test_a_request_shows_the_exact_counts_and_holds_no_lock(dev, chromium):
     reader = from_lake(dev, "SELECT actor_user FROM statements WHERE statement_text = 'SELECT count(*) FROM carts'")[0]["actor_user"]
     held = dev.hold(DELETE)
     report = impact(dev, held)
-    assert report["dry_run"] == MEASURED
+    assert report["dry_run"] == {**MEASURED, "sample": ANY}
     assert [(it["table"], it["cause"]) for it in report["writes"]] == [
         ("public.carts", "direct"), ("public.cart_lines", "foreign_key"), ("public.cart_log", "trigger")]
     assert report["views"] == [{"view": "public.cart_sizes", "reads": "public.cart_lines"}] and report["owner"]
@@ -108,6 +110,22 @@ def test_exceeding_the_approved_row_count_needs_a_new_approval(dev):
     assert dev.direct(COUNTS) == "520|100|0"
     approve(dev, held.id)
     assert held.end()[0] == "DELETE 510"
+
+
+def test_an_approved_change_has_a_sample_and_can_be_undone(dev):
+    before = rows_of(dev, "customers")
+    held = dev.hold("UPDATE customers SET loyalty_tier = 'none', phone = NULL")
+    sample = dev.writ("approvals", "show", held.id, "--sample", token="DBA1").stdout
+    assert "→ none, phone: assigned" in sample and dev.direct("SELECT phone FROM customers WHERE id = 1") not in sample
+
+    approve(dev, held.id)
+    assert held.end()[0] == "UPDATE 500"
+
+    # An undo may insert rows, for which this policy also asks an administrator.
+    waiting = Undo(dev, str(changes(dev)[0]["number"])).approve()
+    dev.writ("approvals", "approve", waiting.request["id"], token="ADMIN")
+    assert waiting.end()[0] == 0
+    assert rows_of(dev, "customers") == before
 
 
 @pytest.mark.parametrize("protocol", ["simple", "extended"])
@@ -241,6 +259,6 @@ def test_an_agent_sees_the_impact_of_its_proposal(dev):
     agent = Delegation(dev, "remove old carts")
     change = agent.held(DELETE)
     report = show(dev, change["request"])["impact"]
-    assert report["dry_run"] == MEASURED
+    assert report["dry_run"] == {**MEASURED, "sample": ANY}
     assert change["impact"] == {key: value for key, value in report.items() if not key.startswith("recent_users")}
     agent.call("cancel", handle=change["handle"])

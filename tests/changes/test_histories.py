@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from .helpers import create
 from .histories import SCHEMA, Histories
 
 pytestmark = pytest.mark.timeout(1800)
@@ -15,8 +16,7 @@ HISTORY_COUNT = 1000
 @pytest.fixture(scope="module")
 def dev(new_dev):
     dev = new_dev().start()
-    dev.direct(SCHEMA)
-    dev.writ("changes", "enable", "shop", token="ADMIN")
+    create(dev, "seat_log", SCHEMA)
     return dev
 
 

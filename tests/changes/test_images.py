@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from approvals.helpers import Deployment
 from testkit.dev import SSN, until
 
 from .helpers import change, changes, create, show
@@ -18,7 +19,6 @@ PERMITS_CALLS = '@id("calls") permit (principal, action == Action::"Call", resou
 @pytest.fixture(scope="module")
 def dev(new_dev):
     dev = new_dev().start()
-    dev.writ("changes", "enable", "shop", token="ADMIN")
     change(dev, "UPDATE customers SET loyalty_tier = loyalty_tier WHERE id < 20")
     assert SSN.search(dev.direct("SELECT old_row FROM writ.images")), "control"
     return dev
@@ -153,6 +153,12 @@ def test_a_dump_has_no_images_and_restores(dev, options):
     dev.as_superuser("DROP DATABASE IF EXISTS restored")
     dev.as_superuser("CREATE DATABASE restored OWNER shop_app")
     dev.run(["psql", "-Xq", "-v", "ON_ERROR_STOP=1", re.sub(r"/shop(\?|$)", r"/restored\1", dev.url("DIRECT"))], input=dump)
+
+
+def test_a_restore_through_the_edge_does_not_fail_on_a_trigger_that_the_edge_has_added(dev):
+    definition = dev.direct("SELECT pg_get_triggerdef(oid) || ';' FROM pg_trigger WHERE tgname = 'writ_images' AND tgrelid = 'orders'::regclass")
+    assert "already exists" in dev.psql("DIRECT", definition, check=False).stderr, "control"
+    Deployment(dev, "psql", "-X", "-d", "shop", "-c", definition).end()
 
 
 def test_images_are_erased_on_request_by_age_and_by_size(dev):

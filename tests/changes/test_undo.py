@@ -14,9 +14,9 @@ pytestmark = pytest.mark.timeout(300)
 
 TABLES = "customers", "products", "orders", "order_items"
 STAMPED = """
-CREATE TABLE shelves (id int PRIMARY KEY, height int, updated_at timestamptz DEFAULT now());
+CREATE TABLE shelves (id int PRIMARY KEY, height int, updated_at timestamptz DEFAULT now(), version int DEFAULT 1);
 CREATE TABLE shelf_log (shelf int);
-CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.updated_at = now(); RETURN NEW; END $$;
+CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.updated_at = now(); NEW.version := OLD.version + 1; RETURN NEW; END $$;
 CREATE TRIGGER touch BEFORE UPDATE ON shelves FOR EACH ROW EXECUTE FUNCTION touch();
 CREATE FUNCTION log_shelf() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO shelf_log VALUES (NEW.id); RETURN NULL; END $$;
 CREATE TRIGGER log AFTER UPDATE ON shelves FOR EACH ROW EXECUTE FUNCTION log_shelf();
@@ -26,9 +26,7 @@ INSERT INTO shelves VALUES (1, 10), (2, 20)
 
 @pytest.fixture(scope="module")
 def dev(new_dev):
-    dev = new_dev().start()
-    dev.writ("changes", "enable", "shop", token="ADMIN")
-    return dev
+    return new_dev().start("--separate")
 
 
 def at_once_refused(dev, *options, who="DEVELOPER"):
@@ -56,7 +54,7 @@ def test_a_change_is_shown_undone_and_redone(dev):
     assert "→ '+1 202 555 0100'" in show(dev, number, who="ADMIN")
 
     waiting = Undo(dev, number)
-    assert "wants to undo 1 change" in json.dumps(waiting.request)
+    assert re.search(r"wants to undo 1 change of \d+ rows in customers, order_items", waiting.request["summary"])
     assert "public.order_items" in json.dumps(waiting.request) and rows_of(dev, *TABLES) == after
     status, output = waiting.approve().end()
     assert status == 0 and rows_of(dev, *TABLES) == before, output
@@ -88,6 +86,22 @@ def test_a_person_undoes_everything_that_an_agent_did(dev):
     assert rows_of(dev, *TABLES) == before
 
 
+def test_a_run_is_captured_if_a_rule_asks_and_can_be_undone(dev):
+    def run(statement):
+        dev.writ("run", "--job", "restock", "--", "psql", "-X", "-d", "shop", "-c", statement, token="DEVELOPER")
+        return changes(dev, who="DBA1")[:1]
+
+    newest = changes(dev, who="DBA1")[:1]
+    assert run("UPDATE products SET stock = 1 WHERE id = 30") == newest
+
+    dev.apply_policy('@id("images") @row_images permit (principal == User::"dana", action == Action::"Connect", resource);')
+    before = rows_of(dev, "products")
+    [made] = run("UPDATE products SET stock = 2 WHERE id = 30")
+    undo(dev, "--run", made["delegation"])
+    assert rows_of(dev, "products") == before
+    dev.apply_policy("")
+
+
 def test_a_row_that_was_changed_since_is_named_and_nothing_is_undone(dev):
     number = change(dev, "UPDATE products SET stock = 77 WHERE id IN (11, 12)")
     dev.direct("UPDATE products SET title = 'Newer' WHERE id = 12")
@@ -113,10 +127,10 @@ def test_an_undo_does_not_confirm_a_guess_of_a_masked_value(dev):
 def test_the_request_names_what_triggers_maintain(dev):
     create(dev, "shelf_log", STAMPED)
     waiting = Undo(dev, change(dev, "UPDATE shelves SET height = 11 WHERE id = 1"))
-    assert all(name in json.dumps(waiting.request) for name in ("public.shelves.updated_at", "public.shelf_log"))
+    assert all(name in json.dumps(waiting.request) for name in ("public.shelves.updated_at", "public.shelves.version", "public.shelf_log"))
 
     assert waiting.approve().end()[0] == 0
-    assert dev.direct("SELECT height FROM shelves WHERE id = 1", "SELECT count(*) FROM shelf_log").split() == ["10", "2"]
+    assert dev.direct("SELECT height, version FROM shelves WHERE id = 1", "SELECT count(*) FROM shelf_log").split() == ["10|3", "2"]
 
 
 def test_a_later_write_to_a_column_that_is_left_out_stays(dev):
@@ -165,6 +179,26 @@ def test_of_two_undos_at_once_only_one_commits(dev):
     assert dev.direct("SELECT stock FROM products WHERE id = 14") == stock
 
 
+def test_an_edge_that_dies_in_an_undo_leaves_all_rows_or_none(dev):
+    before = rows_of(dev, *TABLES)
+    number = change(dev, "DELETE FROM order_items WHERE order_id = 15", "UPDATE products SET stock = stock + 1 WHERE id = 15")
+    after = rows_of(dev, *TABLES)
+
+    blocker, cursor = dev.connect("DIRECT", autocommit=False)
+    cursor.execute("SELECT FROM products WHERE id = 15 FOR UPDATE")
+    waiting = Undo(dev, number).approve()
+    running = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%writ.undo(%' AND pid <> pg_backend_pid()"
+    until("the undo to wait", lambda: dev.as_superuser(f"{running} AND wait_event_type = 'Lock'").strip() == "1", interval=0.1)
+    dev.kill("EDGE")
+    blocker.close()
+
+    assert waiting.end()[0] != 0
+    until("the undo to end", lambda: dev.as_superuser(running).strip() == "0", interval=0.1)
+    dev.bring_back("edge")
+    [original] = until("the edge", lambda: changes(dev, number), ignore=AssertionError)
+    assert rows_of(dev, *TABLES) == (before if original["undone_by"] else after)
+
+
 @pytest.mark.parametrize("name, columns, afterwards, reason", [
     ("keyless", "id int, n int", "SELECT 1", "has no primary key"),
     ("altered", "id int PRIMARY KEY, n int", "ALTER TABLE altered DROP n, ADD m int", "the columns of public.altered have changed"),
@@ -177,6 +211,15 @@ def test_nobody_is_asked_for_an_undo_that_cannot_work(dev, name, columns, afterw
     number = change(dev, f"UPDATE {name} SET n = 2 WHERE id = 1")
     dev.direct(afterwards)
     assert reason in at_once_refused(dev, number)
+
+
+def test_a_change_that_also_wrote_to_a_table_without_images_is_not_half_undone(dev):
+    create(dev, "blind", "CREATE TABLE blind (id int PRIMARY KEY)")
+    dev.direct("ALTER TABLE blind DISABLE TRIGGER writ_images")
+    number = change(dev, "UPDATE products SET stock = 9 WHERE id = 31", "INSERT INTO blind VALUES (1)")
+
+    assert "public.blind had no row images" in at_once_refused(dev, number)
+    dev.direct("DROP TABLE blind")
 
 
 def test_a_truncation_and_a_huge_change_are_listed_but_cannot_be_undone(dev):

@@ -14,9 +14,21 @@ MARKUP = "<b>gone</b>"
 
 @pytest.fixture(scope="module")
 def dev(new_dev):
-    dev = new_dev().start()
-    dev.writ("changes", "enable", "shop", token="ADMIN")
-    return dev
+    return new_dev().start()
+
+
+def test_an_approver_sees_a_sample_before_the_change_runs(dev, sign_in):
+    held = dev.hold(f"UPDATE customers SET loyalty_tier = '{MARKUP}', phone = NULL")
+    dba = sign_in("DBA1", f"/approvals/{held.id}")
+    shows(dba, "can be undone")
+
+    dba.get_by_role("link", name="See old and new rows").click()
+    shows(dba, "Not shown: 490 rows")
+    assert dba.locator("ins", has_text=MARKUP).count() == 10 == dba.get_by_text("phone assigned").count()
+    assert not SSN.search(dba.content())
+
+    dev.writ("approvals", "deny", held.id, "--reason", "careless", token="DBA1")
+    held.end()
 
 
 def test_a_person_stops_an_agent_and_undoes_its_changes(dev, sign_in):

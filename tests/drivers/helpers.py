@@ -9,6 +9,7 @@ import subprocess
 import psycopg2
 
 from testkit import tools
+from testkit.dev import until
 
 PROGRAMS = pathlib.Path(__file__).with_name("programs")
 # Installed by the `client_tools` fixture.
@@ -37,8 +38,15 @@ def execute(dev, who, text):
     connection.close()
 
 
+def wait_for_image_triggers(dev):
+    """Waits until the edge has added the triggers of the row images to each new table that belongs to no extension."""
+    query = "SELECT t FROM writ.uncovered_tables() t WHERE NOT EXISTS (SELECT FROM pg_depend WHERE objid = t AND deptype = 'e')"
+    until("the triggers", lambda: not dev.direct(query), interval=0.2)
+
+
 def definitions(dev, *schemas):
     """Returns the DDL of these schemas, dumped without the edge. The edge grants privileges a moment later, so they are left out."""
+    wait_for_image_triggers(dev)
     args = ["pg_dump", dev.url("DIRECT"), "--schema-only", "--no-acl"]
     for schema in schemas:
         args += ["--schema", schema]

@@ -7,7 +7,7 @@ import pytest
 from approvals.helpers import Deployment
 from testkit import tools
 
-from .helpers import plain_dump, same
+from .helpers import plain_dump, same, wait_for_image_triggers
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -77,6 +77,7 @@ def test_a_tool_needs_one_approval(dev, tmp_path, tool):
     def result_of(migrate):
         dev.direct(BEFORE)
         migrate()
+        wait_for_image_triggers(dev)
         dump = plain_dump(dev.run(["pg_dump", "--no-acl", direct]).stdout)
         assert "digest text NOT NULL" in dump
         return re.sub(r"\d{4}-\d\d-\d\d [\d:.]+", "TIME", dump)

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from testkit import tools
-from .helpers import PROGRAMS, PYTHON, execute, run, same
+from .helpers import PROGRAMS, PYTHON, execute, run, same, wait_for_image_triggers
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -137,7 +137,10 @@ def test_postgis_results_match_a_direct_connection(dev, postgis, on_main_login):
                 break
             time.sleep(0.1)
         for who in ["DEVELOPER", "DIRECT"]:
-            done = [run(dev, ["psql", dev.url(who), "-X", "-c", text], False) for text in statements]
+            done = []
+            for text in statements:
+                done.append(run(dev, ["psql", dev.url(who), "-X", "-c", text], False))
+                wait_for_image_triggers(dev)
             outputs.append([one.stdout + one.stderr for one in done])
             execute(dev, "DIRECT", "DROP SCHEMA mig CASCADE")
     finally:

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import shutil
+from unittest.mock import ANY
 
 import psycopg
 import pytest
@@ -93,7 +94,7 @@ def check_harden(dev, major):
 
 def check_hold_with_dry_run(dev):
     held = dev.hold("DELETE FROM carts")
-    assert show(dev, held.id)["impact"]["dry_run"] == {"status": "measured", "tables": {
+    assert show(dev, held.id)["impact"]["dry_run"] == {"status": "measured", "sample": ANY, "tables": {
         "public.carts": {"inserted": 0, "updated": 0, "deleted": 20}, "public.cart_lines": {"inserted": 0, "updated": 0, "deleted": 100}}}
     assert dev.direct("SELECT count(*) FROM cart_lines") == "100"
     approve(dev, held.id)

@@ -215,6 +215,27 @@ def agents(page, site):
     shows(site("audrey"), 'writ audit sql --json "$(cat agents.sql)"', "fix VAT rounding")
 
 
+def changes(page, site):
+    ada, dana, tier = site("ada"), site("dana"), "SELECT loyalty_tier FROM customers WHERE id = 2"
+    site.dev.direct("DROP SCHEMA writ CASCADE", "UPDATE customers SET loyalty_tier = 'gold' WHERE id = 2")  # `writ dev` has installed it.
+    page.run(ada, "enable")
+    dana.output(psql("UPDATE customers SET loyalty_tier = 'none' WHERE id = 2"))
+    number = {"7512": re.search(r"^ *(\d+) ", page.run(dana, "list"), re.M)[1]}
+    assert "gold → none" in dana.output(page.take("changes show", number)[0])
+    assert number["7512"] in page.run(dana, "--row")
+
+    with held(dana, psql("UPDATE products SET stock = 0"), status=1) as request:
+        assert "→ 0" in site("dora").output(page.take("--sample", {"apr-…": request})[0])
+        site("dora").output(f"writ approvals deny {request} --reason careless")
+    with held(dana, *page.take("undo", number)) as request:
+        site("dora").output(f"writ approvals approve {request}")
+    assert site.dev.direct(tier) == "gold"
+
+    assert "no such changes" in dana.run(page.take("--delegation", {"dlg-…": "dlg-0"})[0]).stderr
+    page.run(ada, "--keep")
+    assert "erased" in page.run(ada, "erase")
+
+
 def audit(page, site):
     audrey = site("audrey")
     site("dana").output(psql("SELECT ssn FROM customers LIMIT 1"))
@@ -287,7 +308,8 @@ def mysql(page, site):
 PAGES = {
     "guides/connecting": connecting, "guides/database-roles": database_roles, "guides/safe-views": safe_views,
     "guides/approving": approving, "guides/migrations": migrations, "guides/templates": templates,
-    "guides/temporary-access": temporary_access, "guides/agents": agents, "reference/questions": audit,
+    "guides/temporary-access": temporary_access, "guides/agents": agents, "guides/changes": changes,
+    "reference/questions": audit,
     "guides/policy": policy, "guides/evidence": evidence, "guides/mysql": mysql,
 }
 

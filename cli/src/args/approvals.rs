@@ -16,6 +16,12 @@ pub(crate) enum ApprovalsCommand {
     Show {
         /// Request ID, as shown by `writ approvals list`
         id: String,
+        /// Show only a sample of the rows that it would change, under your own masks
+        #[arg(long)]
+        sample: bool,
+        /// Address of an edge, for --sample [default: ask the control plane]
+        #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
+        edge: Option<String>,
         /// Address of the lake's SQL endpoint [default: ask the control plane]
         #[arg(long, env = "WRIT_LAKE", value_name = "HOST:PORT")]
         lake: Option<String>,

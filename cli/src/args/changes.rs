@@ -72,7 +72,7 @@ pub(crate) enum ChangesCommand {
         #[arg(long = "keep", value_name = "DURATION", value_parser = parse_duration_ms)]
         retention_ms: Option<u64>,
         /// Size above which the oldest images are erased
-        #[arg(long = "max-megabytes", value_name = "NUMBER", default_value_t = DEFAULT_MEGABYTES_MAX)]
+        #[arg(long = "max-megabytes", value_name = "NUMBER", default_value_t = DEFAULT_MEGABYTES_MAX, value_parser = clap::value_parser!(u32).range(1..))]
         megabytes_max: u32,
         /// Print the SQL, and install nothing
         #[arg(long = "dry-run")]

@@ -45,8 +45,8 @@ pub use charset::{Charset, CharsetError};
 pub use ddl::deployment_guard::{DestroyedData, GuardedEffects, guarded_effects};
 pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name_from_bind_value};
 pub use impact::{
-    DryRunObstacle, DryRunRefusal, DryRunScope, ImpactContext, assess_impact, dry_run_scope,
-    is_undone_by_rollback,
+    DryRunObstacle, DryRunRefusal, DryRunScope, ImpactContext, SamplePlan, assess_impact,
+    check_single_guess, dry_run_scope, is_undone_by_rollback, plan_sample, predict_undo,
 };
 pub use index_order::{indexes_ordered_by_masks, probes_index_order};
 pub use lineage::{HashParameter, MaskComputation, MaskUses, unmasked_view_columns};

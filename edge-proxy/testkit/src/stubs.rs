@@ -87,10 +87,7 @@ macro_rules! approval_stubs {
         fn impact(&self, _decisions: &[&PostgresDecision]) -> Option<Impact> {
             None
         }
-        fn check_dry_run(
-            &self,
-            _decision: &PostgresDecision,
-        ) -> Result<Vec<DryRunObstacle>, String> {
+        fn check_dry_run(&self, _decision: &PostgresDecision) -> Result<DryRunPlan, String> {
             Err("this edge cannot measure statements".to_owned())
         }
         fn parse_row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts> {

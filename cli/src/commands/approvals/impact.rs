@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use writ_model::row_images::UndoPlan;
 use writ_model::text::pluralize;
 use writ_proto::v1;
 
@@ -53,8 +54,18 @@ pub(super) fn impact_lines(
     request: &v1::ApprovalRequest,
     recent: &Option<RecentUsers>,
 ) -> Vec<(&'static str, String)> {
-    let sections = request.impact().map(|impact| impact.sections()).unwrap_or_default();
+    let mut impact = request.impact().unwrap_or_default();
     let mut lines = request.template_facts();
+
+    // An undo has no dry run. The database holds it to its plan.
+    if let Some(plan) = UndoPlan::from_sql(&request.statement_text) {
+        impact.dry_run = None;
+        if !plan.left_out.is_empty() {
+            lines.push(("Leaves out", Vec::from_iter(plan.left_out).join("\n")));
+        }
+    }
+
+    let sections = impact.sections();
     lines.extend(sections.into_iter().map(|(title, lines)| (title, lines.join("\n"))));
     if let Some(RecentUsers { users, note }) = recent {
         let user = |(principal, statements, last): &(String, u64, String)| {

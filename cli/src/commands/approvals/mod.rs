@@ -21,6 +21,7 @@ use self::script::ScriptRequest;
 pub(crate) use self::script::wait_for_decision;
 use crate::args::ApprovalsCommand;
 use crate::client::{self, AdminClient};
+use crate::commands::changes;
 use crate::failure::{CommandOutcome, Result};
 use crate::output::{
     CELL_CHARS_MAX, OutputFormat, now_micros, print_object, print_result, print_rows,
@@ -51,7 +52,14 @@ pub(crate) async fn run(
             script::run_approved(settings, &mut admin, id, edge.as_deref()).await
         }
         ApprovalsCommand::List { all } => list(settings, &mut admin, all).await,
-        ApprovalsCommand::Show { id, lake } => show(settings, &mut admin, id, lake).await,
+        ApprovalsCommand::Show { id, sample: true, edge, lake: _ } => {
+            let reply = admin.show_approval(v1::ShowApprovalRequest { id }).await?;
+            changes::sample::show(settings, &reply.into_inner().request.unwrap_or_default(), edge)
+                .await
+        }
+        ApprovalsCommand::Show { id, sample: false, edge: _, lake } => {
+            show(settings, &mut admin, id, lake).await
+        }
         ApprovalsCommand::Approve { id, harmless: true, reason, sessions: _ } => {
             let declaration = v1::DeclareHarmless { id: id.clone(), reason };
             client::submit(&mut admin, Command::DeclareHarmless(declaration)).await?;
@@ -166,6 +174,7 @@ async fn show(
 
     // `row` is the object that is printed. In the table format, the details are added to it.
     let exposed_to = approval.exposed_to.clone();
+    let sample_command = format!("writ approvals show {} --sample", approval.id);
     let mut row = approval_row(approval, now_micros());
     row["impact"] = impact::impact_json(&request, &table_users);
     if request.is_for_exposure() {
@@ -174,6 +183,9 @@ async fn show(
         details.push(("Choices", EXPOSURE_CHOICES.to_owned()));
     }
     details.extend(impact::impact_lines(&request, &table_users));
+    if changes::sample::is_available(&request) {
+        details.push(("Old and new rows", sample_command));
+    }
     if let Some(change) = &request.config {
         details.extend(config_change_sections(&row, change));
     }

@@ -1,6 +1,7 @@
 //! `writ changes`: lists and shows the changes that have row images, and sets up those images.
 
 mod reader;
+pub(crate) mod sample;
 pub(crate) mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -183,24 +184,34 @@ fn print_changes(
         for table in &change.tables {
             let Some(all) = rows_by_table.get(table.name.as_str()) else { continue };
             let rows = Vec::from_iter(all.iter().filter(|row| row.change == change.number));
-            say!("  {}", table.describe());
-            for row in &rows {
-                say!("    {}", describe_row(row, &table.key_columns));
-            }
-
-            let rest = table.row_count().saturating_sub(rows.len() as u64);
-            if counts_rest && rest > 0 {
-                say!("    {} more not shown", format_thousands(rest));
-            }
-            if let Some(row) = rows.first().filter(|row| !row.hidden_columns.is_empty()) {
-                say!("    masked for you, and not compared: {}", row.hidden_columns.join(", "));
-            }
+            print_table(table, &rows, &BTreeSet::new(), counts_rest);
         }
     }
 }
 
+/// Prints the `rows` of one table. `assigned` has the columns that the statement is known to assign.
+fn print_table(
+    table: &ChangedTable,
+    rows: &[&ChangedRow],
+    assigned: &BTreeSet<String>,
+    counts_rest: bool,
+) {
+    say!("  {}", table.describe());
+    for row in rows {
+        say!("    {}", describe_row(row, &table.key_columns, assigned));
+    }
+
+    let rest = table.row_count().saturating_sub(rows.len() as u64);
+    if counts_rest && rest > 0 {
+        say!("    {} more not shown", format_thousands(rest));
+    }
+    if let Some(row) = rows.first().filter(|row| !row.hidden_columns.is_empty()) {
+        say!("    masked for you, and not compared: {}", row.hidden_columns.join(", "));
+    }
+}
+
 /// Returns one line with the operation, the key, and the values that differ.
-fn describe_row(row: &ChangedRow, key_columns: &[String]) -> String {
+fn describe_row(row: &ChangedRow, key_columns: &[String], assigned: &BTreeSet<String>) -> String {
     let mut parts = Vec::new();
     for (name, before, after) in row.differences(key_columns) {
         parts.push(match (before, after) {
@@ -208,6 +219,7 @@ fn describe_row(row: &ChangedRow, key_columns: &[String]) -> String {
             (before, after) => format!("{name}={}", before.or(after).unwrap_or_default()),
         });
     }
+    parts.extend(row.hidden_assignments(assigned).iter().map(|name| format!("{name}: assigned")));
 
     let sign = match (&row.old, &row.new) {
         (Some(_), Some(_)) => '~',
@@ -236,6 +248,12 @@ async fn enable(
     megabytes_max: u32,
     is_dry_run: bool,
 ) -> Result<CommandOutcome> {
+    if retention < DurationMs::from_seconds(60) {
+        return Err(Failure::usage(
+            "--keep must be at least 1m; to keep no images, use `writ changes disable`",
+        ));
+    }
+
     let setup = RowImageSetup::Enable { retention, megabytes_max, is_dry_run };
     let report = send_setup(settings, target, setup).await?;
     if is_dry_run {
@@ -247,7 +265,7 @@ async fn enable(
     let database = &target.database;
     let text = format!(
         "{database} now keeps the old and new rows of the changes that users and agents make. Writ has installed:\n  \
-         the schema writ, with the table writ.images and its functions\n  \
+         the schema writ, with the tables writ.images and writ.samples and their functions\n  \
          the triggers writ_images and writ_truncate on each table\n\
          Images are kept for {}, up to {} MB. They are personal data, and enter your backups.\n\
          To remove all of this: writ changes disable {database}",
@@ -279,7 +297,10 @@ async fn erase(settings: &ClientSettings, search: &ChangeSearch) -> Result<Comma
     let changes = ChangeReader::connect(settings, &search.target).await?.changes(&filter).await?;
     let numbers: Vec<i64> = changes.iter().map(|change| change.number).collect();
     if numbers.is_empty() {
-        print_result(settings.format, NO_CHANGES, &json!({ "changes": numbers }));
+        // The rows may still be in the sample of a request.
+        send_setup(settings, &search.target, RowImageSetup::Erase(Vec::new())).await?;
+        let text = "no such changes; erased the samples of all requests";
+        print_result(settings.format, text, &json!({ "changes": numbers }));
         return Ok(CommandOutcome::No);
     }
 

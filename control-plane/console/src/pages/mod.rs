@@ -56,6 +56,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route(reviews::PATH, get(reviews::show_reviews).post(reviews::submit_decisions))
         .route("/inbox/reviews/start", post(reviews::start_review))
         .route("/approvals/{id}", get(request::show_request).post(request::submit_vote))
+        .route("/approvals/{id}/sample", get(query::sample::show_sample))
         .route("/approvals/{id}/run", post(query::run_script))
         .route("/approvals/{id}/end", post(request::end_request))
         // The audit log, alerts and disclosure searches.

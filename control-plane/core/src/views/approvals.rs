@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use writ_model::approval::impact::{RowCounts, display_name};
 use writ_model::flow::{ColumnFlow, describe_flows};
-use writ_model::row_images::{RowImageCall, UndoPlan};
+use writ_model::row_images::UndoPlan;
 use writ_model::text::{display_identifier, format_thousands, pluralize};
 use writ_model::{PrincipalId, PrincipalKind};
 
@@ -101,10 +101,7 @@ fn measured_row_counts(request: &ApprovalRequest) -> Option<&RowCounts> {
 
 /// Returns the plan of a request for an undo. The database holds the undo to its counts.
 fn undo_plan(request: &ApprovalRequest) -> Option<UndoPlan> {
-    match RowImageCall::from_sql(&request.statement_text)? {
-        RowImageCall::Undo(plan) => Some(plan),
-        RowImageCall::Changes(_) | RowImageCall::ChangedRows(_) => None,
-    }
+    UndoPlan::from_sql(&request.statement_text)
 }
 
 /// Returns true if an approval lets a statement change any number of rows.
@@ -267,12 +264,13 @@ pub fn principal_label(id: &PrincipalId) -> String {
 fn describe_action(request: &ApprovalRequest) -> String {
     let written = written_table_names(request);
     let keywords = format_statement_kinds(request);
-    if let Some(UndoPlan { changes, rows, .. }) = undo_plan(request) {
+    if let Some(UndoPlan { changes, rows, tables, .. }) = undo_plan(request) {
+        let tables = tables.iter().map(|name| display_name(name)).collect();
         let changes = pluralize(changes.len() as u64, "change");
         return format!(
             "undo {changes} of {} in {}",
             pluralize(rows, "row"),
-            format_tables(&written)
+            format_tables(&tables)
         );
     }
 

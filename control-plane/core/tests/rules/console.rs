@@ -66,8 +66,10 @@ fn an_update_is_dangerous_if_it_overwrites_most_of_a_table_or_many_rows() {
     let danger = |updated, table_rows| {
         let rows = RowChanges { updated, ..Default::default() };
         let tables = RowCounts([("public.a".to_owned(), rows)].into());
-        let impact =
-            Impact { dry_run: Some(DryRunResult::Measured { tables }), ..Impact::default() };
+        let impact = Impact {
+            dry_run: Some(DryRunResult::Measured { tables, sample: None }),
+            ..Impact::default()
+        };
         summary::describe_danger(&ApprovalRequest {
             impact: Some(Box::new(impact)),
             table_rows: Some(table_rows),

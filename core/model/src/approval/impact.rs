@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::flow::ColumnFlow;
+use crate::row_images::{Sample, SampleOutcome, UndoOutlook};
 use crate::text::{display_identifier, pluralize};
 
 /// The maximum number of entries in each list of a report.
@@ -195,6 +196,9 @@ pub enum DryRunResult {
     Measured {
         /// The rows that it changed.
         tables: RowCounts,
+        /// The sample of those rows, if the database has row images.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        sample: Option<Box<SampleOutcome>>,
     },
     /// The engine has no dry runs. The request's row estimate takes the place of the counts.
     Estimated {
@@ -218,7 +222,7 @@ impl DryRunResult {
     #[must_use]
     pub fn counts(&self) -> Option<&RowCounts> {
         match self {
-            Self::Measured { tables } => Some(tables),
+            Self::Measured { tables, .. } => Some(tables),
             Self::Estimated { .. } | Self::NotMeasured { .. } => None,
         }
     }
@@ -246,6 +250,9 @@ pub struct Impact {
     /// The most rows that an approval allows, if the dry run has measured any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<RowCounts>,
+    /// Whether it could be undone. `None` if it changes no data, or if the engine has no row images.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo: Option<UndoOutlook>,
     /// True if a list was cut off at [`ENTRIES_MAX`].
     pub truncated: bool,
 }
@@ -280,6 +287,22 @@ impl Impact {
         self.dry_run.as_ref()?.counts()
     }
 
+    fn sample_outcome(&self) -> Option<&SampleOutcome> {
+        match self.dry_run.as_ref()? {
+            DryRunResult::Measured { sample, .. } => sample.as_deref(),
+            DryRunResult::Estimated { .. } | DryRunResult::NotMeasured { .. } => None,
+        }
+    }
+
+    /// Returns the sample of the dry run, if it has taken one.
+    #[must_use]
+    pub fn sample(&self) -> Option<&Sample> {
+        match self.sample_outcome()? {
+            SampleOutcome::Taken(sample) => Some(sample),
+            SampleOutcome::Skipped { .. } => None,
+        }
+    }
+
     /// Returns the row limit of an approval, if it comes from an estimate.
     #[must_use]
     pub fn estimated_rows_max(&self) -> Option<u64> {
@@ -307,6 +330,8 @@ impl Impact {
             ("Copies", self.exposures.iter().map(ColumnFlow::describe).collect()),
             ("Dry run", self.describe_dry_run()),
             ("Limit", self.describe_limit()),
+            ("Sample", Vec::from_iter(self.describe_skipped_sample())),
+            ("Undo", Vec::from_iter(self.describe_undo())),
             ("Writes", self.writes.iter().map(describe_written_table).collect()),
             ("Dependent views", self.views.iter().map(describe_dependent_view).collect()),
             ("Sensitive data", self.flows.iter().map(describe_sensitive_flow).collect()),
@@ -315,6 +340,40 @@ impl Impact {
             ("Incomplete", incomplete),
         ];
         sections.into_iter().filter(|(_, lines)| !lines.is_empty()).collect()
+    }
+
+    fn describe_skipped_sample(&self) -> Option<String> {
+        match self.sample_outcome()? {
+            SampleOutcome::Taken(_) => None,
+            SampleOutcome::Skipped { reason } => Some(format!("none, because {reason}")),
+        }
+    }
+
+    fn describe_undo(&self) -> Option<String> {
+        // The dry run knows more than the catalog, such as which tables lack their triggers.
+        let measured_obstacle = self.sample().and_then(|it| it.undo_obstacle.as_ref());
+
+        Some(match (self.undo.as_ref()?, measured_obstacle) {
+            (UndoOutlook::Impossible { reason }, _) | (_, Some(reason)) => {
+                format!("cannot be undone, because {}", reason.replace(char::is_control, " "))
+            }
+            (UndoOutlook::Possible | UndoOutlook::Doubtful { .. }, None)
+                if self.sample().is_some() =>
+            {
+                "can be undone, unless a later write, a trigger or a constraint prevents that"
+                    .to_owned()
+            }
+            (UndoOutlook::Possible, None) => {
+                "may be possible to undo: Writ knows no obstacle, but has not measured the rows"
+                    .to_owned()
+            }
+            (UndoOutlook::Doubtful { reason }, None) => {
+                format!("may be impossible to undo, because {reason}")
+            }
+            (UndoOutlook::Unknown, None) => {
+                "may be impossible to undo, because Writ cannot tell what it changes".to_owned()
+            }
+        })
     }
 
     fn describe_limit(&self) -> Vec<String> {
@@ -332,7 +391,7 @@ impl Impact {
             Some(DryRunResult::NotMeasured { reason }) => {
                 vec![format!("not measured, so an approval has no row limit: {reason}")]
             }
-            Some(DryRunResult::Measured { tables }) => self.describe_row_counts(tables),
+            Some(DryRunResult::Measured { tables, .. }) => self.describe_row_counts(tables),
         }
     }
 
@@ -416,8 +475,10 @@ mod tests {
     #[test]
     fn a_table_name_cannot_forge_a_line() {
         let tables = counts("public.a: 1 row deleted\nb", 0, 900);
-        let impact =
-            Impact { dry_run: Some(DryRunResult::Measured { tables }), ..Impact::default() };
+        let impact = Impact {
+            dry_run: Some(DryRunResult::Measured { tables, sample: None }),
+            ..Impact::default()
+        };
         let line = r#""a\u{3a} 1 row deleted\nb": 900 rows deleted"#.to_owned();
         assert_eq!(impact.sections(), [("Dry run", vec![line])]);
     }

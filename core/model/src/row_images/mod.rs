@@ -4,6 +4,7 @@
 //! session. It is therefore decided, held and recorded like any other.
 
 mod results;
+mod sample;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +12,7 @@ use crate::DurationMs;
 use serde::{Deserialize, Serialize};
 
 pub use self::results::{Change, ChangedRow, ChangedTable, ResultFields, RowValues, join_numbers};
+pub use self::sample::{ColumnsByTable, Sample, SampleOutcome, SampledTable, UndoOutlook};
 
 /// The time for which images are kept by default.
 pub const DEFAULT_RETENTION: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
@@ -41,6 +43,11 @@ pub struct ChangeFilter {
     pub numbers: Vec<i64>,
     /// For that call, the most rows.
     pub rows_max: Option<u32>,
+    /// For that call, the ID of a held statement's [`Sample`], whose rows are returned in place of any change's.
+    pub sample: Option<String>,
+    /// The [`Sample::sources`] of that sample. The edge checks them against the reader's rights, and the database against the sample.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sources: ColumnsByTable,
 }
 
 impl ChangeFilter {
@@ -62,11 +69,20 @@ pub struct UndoPlan {
     pub tables: BTreeSet<String>,
     /// The number of row changes in those tables.
     pub rows: u64,
-    /// The history tables and the timestamp columns that triggers maintain, and that are not restored.
+    /// The history tables and the columns that triggers maintain, and that are not restored.
     pub left_out: BTreeSet<String>,
 }
 
 impl UndoPlan {
+    /// Returns the plan if `sql` is the call of an undo.
+    #[must_use]
+    pub fn from_sql(sql: &str) -> Option<Self> {
+        match RowImageCall::from_sql(sql)? {
+            RowImageCall::Undo(plan) => Some(plan),
+            RowImageCall::Changes(_) | RowImageCall::ChangedRows(_) => None,
+        }
+    }
+
     /// Returns the plan that reverses `changes`, which must come from one call. Fails with the reason if one of them cannot
     /// be undone, so that nobody is asked in vain.
     pub fn for_changes(changes: &[Change]) -> Result<Self, &Change> {

@@ -1,8 +1,8 @@
 //! Reads the results of the calls, and describes them for people.
 
 use crate::text::format_thousands;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 /// The most characters of one value that are shown.
 const VALUE_CHARS_MAX: usize = 60;
@@ -38,7 +38,7 @@ pub struct Change {
 }
 
 /// What a change did to one table.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangedTable {
     /// The name, as `schema.table`.
     pub name: String,
@@ -52,7 +52,7 @@ pub struct ChangedTable {
     pub deleted: u64,
     /// True if only triggers have written it, and only by adding rows.
     pub is_history: bool,
-    /// The timestamps that a trigger sets in each updated row.
+    /// The timestamps and the version counters that a trigger sets in each updated row.
     pub stamped_columns: Vec<String>,
 }
 

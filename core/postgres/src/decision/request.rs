@@ -241,7 +241,10 @@ impl DecisionRequest<'_> {
             Ok(Some(sql)) if labels::needs_only_label_rewrite(&facts) => Some(sql),
             _ => None,
         };
-        DecisionOutcome { rewritten, ..DecisionOutcome::new(facts, decision, sqlstate) }
+
+        // The server must get the SQL that was analyzed (E1).
+        let qualified = analysis.is_replaced.then(|| analysis.text.clone());
+        DecisionOutcome { rewritten, qualified, ..DecisionOutcome::new(facts, decision, sqlstate) }
     }
 
     /// Decides a query that is not part of a deployment, and prepares the SQL to send if it may

@@ -10,7 +10,7 @@ logins (oid, is_main) AS (
   WHERE c.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
     AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v,m,f,S}'::pg_catalog."char"[])
     AND c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char"
-    AND c.oid::pg_catalog.regclass::pg_catalog.text OPERATOR(pg_catalog.<>) 'writ.images'
+    AND c.oid::pg_catalog.regclass::pg_catalog.text OPERATOR(pg_catalog.<>) ALL ('{writ.images,writ.samples}')
 ), held AS (
   SELECT c.oid AS relation, r.is_main, pg_catalog.json_build_object(
     'privileges', ARRAY(

@@ -68,7 +68,7 @@ SELECT json_build_object(
     FROM pg_proc AS f, main AS m WHERE f.oid >= 16384),
   'triggers', ARRAY(
     SELECT json_build_object('name', t.tgname, 'table', t.tgrelid::int8, 'function', t.tgfoid::int8)
-    FROM pg_trigger AS t WHERE NOT t.tgisinternal AND t.tgfoid::regproc::text <> 'writ.capture' AND t.tgenabled IN ('O', 'A') AND t.tgparentid = 0
+    FROM pg_trigger AS t WHERE NOT t.tgisinternal AND t.tgfoid::regproc::text NOT IN ('writ.capture', 'writ.mark_uncovered_writes') AND t.tgenabled IN ('O', 'A') AND t.tgparentid = 0
     ORDER BY t.tgfoid, t.tgrelid::regclass::text, t.tgname),
   'policies', ARRAY(
     SELECT json_build_object(

@@ -1,13 +1,17 @@
 //! Describes what a held statement would affect, without running it.
 
 mod dry_run;
+mod guesses;
 mod locks;
+pub(crate) mod row_images;
 
 use std::collections::{BTreeSet, VecDeque};
 
 pub use dry_run::{
     DryRunObstacle, DryRunRefusal, DryRunScope, dry_run_scope, is_undone_by_rollback,
 };
+pub use guesses::check_single_guess;
+pub use row_images::{SamplePlan, plan_sample, predict_undo};
 use writ_model::approval::impact::{
     DependentView, ENTRIES_MAX, Impact, SensitiveFlow, WriteCause, WrittenTable,
 };

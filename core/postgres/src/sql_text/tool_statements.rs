@@ -13,8 +13,12 @@ const REPLACEMENTS: [(&str, &str); 2] = [
     ),
 ];
 
-/// The table of row images, as pg_dump writes it.
-const IMAGES_TABLE: &str = "writ.images";
+/// The tables of row images, as pg_dump writes them.
+const IMAGE_TABLES: [&str; 2] = ["writ.images", "writ.samples"];
+/// The start of each trigger of the row images, and their common end, as pg_dump writes them.
+const IMAGE_TRIGGERS: [&str; 2] =
+    ["writ_images AFTER INSERT OR DELETE OR UPDATE ON ", "writ_truncate AFTER TRUNCATE ON "];
+const IMAGE_TRIGGER_ACTION: &str = " WHEN ((current_setting('writ.images'::text, true) IS NOT NULL)) EXECUTE FUNCTION writ.capture();";
 /// A statement that pg_dump has already sent, and that therefore changes nothing.
 const NO_EFFECT: &str = "SET synchronize_seqscans TO off";
 
@@ -22,11 +26,21 @@ const NO_EFFECT: &str = "SET synchronize_seqscans TO off";
 pub(crate) fn replacement_of(text: &str) -> Option<String> {
     match REPLACEMENTS.into_iter().find(|(sent, _)| *sent == text) {
         Some((_, replacement)) => Some(replacement.to_owned()),
-        None => without_row_images(text),
+        None => without_row_images(text).or_else(|| replacing_image_trigger(text)),
     }
 }
 
-/// Returns a statement of pg_dump in a form that finds the table of row images empty. The dump then has only its definition.
+/// Returns a dump's definition of a trigger of the row images, in a form that replaces the trigger. The edge may have added it
+/// to the restored table already.
+fn replacing_image_trigger(text: &str) -> Option<String> {
+    let definition = text.strip_prefix("CREATE TRIGGER ")?.trim_end();
+    let start = definition.strip_suffix(IMAGE_TRIGGER_ACTION)?;
+
+    let is_own = IMAGE_TRIGGERS.iter().any(|it| start.starts_with(it)) && !start.contains(';');
+    is_own.then(|| format!("CREATE OR REPLACE TRIGGER {definition}"))
+}
+
+/// Returns a statement of pg_dump in a form that finds the tables of row images empty. The dump then has only their definitions.
 fn without_row_images(text: &str) -> Option<String> {
     if let Some(rest) = text.strip_prefix("LOCK TABLE ") {
         let (list, options) = rest.split_once(" IN ACCESS SHARE MODE")?;
@@ -34,8 +48,11 @@ fn without_row_images(text: &str) -> Option<String> {
             return None;
         }
 
-        let mut tables: Vec<&str> = list.split(", ").collect();
-        tables.remove(tables.iter().position(|it| *it == IMAGES_TABLE)?);
+        let (left_out, tables): (Vec<&str>, Vec<&str>) =
+            list.split(", ").partition(|it| IMAGE_TABLES.contains(it));
+        if left_out.is_empty() {
+            return None;
+        }
 
         return Some(match tables.is_empty() {
             true => NO_EFFECT.to_owned(),
@@ -43,8 +60,9 @@ fn without_row_images(text: &str) -> Option<String> {
         });
     }
 
-    if text.strip_prefix("COPY ").is_some_and(|rest| rest.starts_with(IMAGES_TABLE))
-        && text.strip_suffix(", undoes) TO stdout;").is_some_and(|it| !it.contains(';'))
+    if let Some((table, rest)) = text.strip_prefix("COPY ").and_then(|it| it.split_once(" ("))
+        && IMAGE_TABLES.contains(&table)
+        && rest.strip_suffix(") TO stdout;").is_some_and(|it| !it.contains(';'))
     {
         return Some("COPY (SELECT 1 WHERE false) TO stdout".to_owned());
     }
@@ -52,6 +70,6 @@ fn without_row_images(text: &str) -> Option<String> {
     let query = text.strip_prefix("DECLARE _pg_dump_cursor CURSOR FOR SELECT ")?;
     let (columns, table) = query.split_once(" FROM ONLY ")?;
     let nulls = vec!["NULL"; columns.split(", ").count()].join(", ");
-    (table == IMAGES_TABLE && !columns.contains(';'))
+    (IMAGE_TABLES.contains(&table) && !columns.contains(';'))
         .then(|| format!("DECLARE _pg_dump_cursor CURSOR FOR SELECT {nulls} WHERE false"))
 }

@@ -260,7 +260,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         // The approval covers only about as many rows as were measured. The limits are shown to the
         // approvers, and kept in `held` to be enforced when the statement runs.
         let mut limit = None;
-        if let Some(DryRunResult::Measured { tables }) = &mut dry_run {
+        if let Some(DryRunResult::Measured { tables, .. }) = &mut dry_run {
             let row_limits = self.derive_row_limits(tables, &request.terms, digest);
             held.limit = Some(RowLimit::Measured(row_limits.clone(), digest));
             limit = Some(row_limits);

@@ -142,7 +142,7 @@
           UNION ALL
           SELECT 2620::pg_catalog.oid, t.oid, 0, t.tgrelid, 'trigger', 0::pg_catalog.int2, t.tgargs
           FROM pg_catalog.pg_trigger AS t WHERE NOT t.tgisinternal
-          AND t.tgfoid::pg_catalog.regproc::pg_catalog.text OPERATOR(pg_catalog.<>) 'writ.capture'::pg_catalog.text
+          AND t.tgfoid::pg_catalog.regproc::pg_catalog.text OPERATOR(pg_catalog.<>) ALL ('{writ.capture,writ.mark_uncovered_writes}'::pg_catalog.text[])
         ) AS s
         JOIN pg_catalog.pg_depend AS d ON d.classid OPERATOR(pg_catalog.=) s.classid
           AND d.objid OPERATOR(pg_catalog.=) s.objid AND d.objsubid OPERATOR(pg_catalog.=) s.objsubid
@@ -152,7 +152,7 @@
         UNION
         SELECT t.tgrelid, 'trigger', 0::pg_catalog.int2, t.tgargs, t.tgfoid
         FROM pg_catalog.pg_trigger AS t WHERE NOT t.tgisinternal
-          AND t.tgfoid::pg_catalog.regproc::pg_catalog.text OPERATOR(pg_catalog.<>) 'writ.capture'::pg_catalog.text
+          AND t.tgfoid::pg_catalog.regproc::pg_catalog.text OPERATOR(pg_catalog.<>) ALL ('{writ.capture,writ.mark_uncovered_writes}'::pg_catalog.text[])
         UNION
         SELECT r.ev_class, 'rule', 0::pg_catalog.int2, NULL, 0::pg_catalog.oid
         FROM pg_catalog.pg_rewrite AS r
@@ -213,7 +213,7 @@
           CASE WHEN t.tgenabled OPERATOR(pg_catalog.=) 'D'::pg_catalog."char" THEN 0::pg_catalog.int2 ELSE t.tgtype END,
           t.tgattr::pg_catalog.int2[], t.tgdeferrable) ORDER BY t.oid), '[]'::pg_catalog.json)
       FROM pg_catalog.pg_trigger AS t WHERE NOT t.tgisinternal
-          AND t.tgfoid::pg_catalog.regproc::pg_catalog.text OPERATOR(pg_catalog.<>) 'writ.capture'::pg_catalog.text),
+          AND t.tgfoid::pg_catalog.regproc::pg_catalog.text OPERATOR(pg_catalog.<>) ALL ('{writ.capture,writ.mark_uncovered_writes}'::pg_catalog.text[])),
     'dependencies', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
           s.relation::pg_catalog.int8, s.filled, s.source::pg_catalog.int8, s.looked_at)), '[]'::pg_catalog.json)
@@ -366,7 +366,7 @@
             UNION ALL
             SELECT t.tgrelid, t.xmin::pg_catalog.text, t.oid, true
             FROM pg_catalog.pg_trigger AS t WHERE NOT t.tgisinternal
-          AND t.tgfoid::pg_catalog.regproc::pg_catalog.text OPERATOR(pg_catalog.<>) 'writ.capture'::pg_catalog.text
+          AND t.tgfoid::pg_catalog.regproc::pg_catalog.text OPERATOR(pg_catalog.<>) ALL ('{writ.capture,writ.mark_uncovered_writes}'::pg_catalog.text[])
             UNION ALL
             SELECT r.ev_class, r.xmin::pg_catalog.text, r.oid, true
             FROM pg_catalog.pg_rewrite AS r

@@ -48,7 +48,7 @@ SELECT pg_catalog.json_build_object(
     WHERE c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,v,m,f,S,c}'::pg_catalog."char"[])
       AND c.oid OPERATOR(pg_catalog.>=) /* first OID */ 0::pg_catalog.oid
       AND (c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char")
-      AND NOT (n.nspname OPERATOR(pg_catalog.=) 'writ'::pg_catalog.name AND c.relname OPERATOR(pg_catalog.=) 'images'::pg_catalog.name)
+      AND NOT (n.nspname OPERATOR(pg_catalog.=) 'writ'::pg_catalog.name AND c.relname OPERATOR(pg_catalog.=) ANY ('{images,samples}'::pg_catalog.name[]))
       AND n.nspname OPERATOR(pg_catalog.<>) 'pg_toast'::pg_catalog.name),
   'has_fixed_snapshot', pg_catalog.current_setting('transaction_isolation')
     OPERATOR(pg_catalog.=) ANY ('{repeatable read,serializable}'::pg_catalog.text[]),

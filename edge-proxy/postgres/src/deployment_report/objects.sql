@@ -52,7 +52,7 @@ WITH schemas AS (
   UNION ALL
   SELECT NULL, 'trigger ' || quote_ident(g.tgname) || ' on ' || r.name, '', true, CASE g.tgenabled WHEN 'D' THEN 'disabled' ELSE '' END,
     concat(g.tgfoid, g.tgtype, g.tgenabled, g.tgattr, g.tgargs, g.tgqual)
-  FROM pg_trigger AS g JOIN relations AS r ON r.oid = g.tgrelid WHERE NOT g.tgisinternal AND g.tgfoid::regproc::text <> 'writ.capture'
+  FROM pg_trigger AS g JOIN relations AS r ON r.oid = g.tgrelid WHERE NOT g.tgisinternal AND g.tgfoid::regproc::text NOT IN ('writ.capture', 'writ.mark_uncovered_writes')
   UNION ALL
   SELECT NULL, 'policy ' || quote_ident(p.polname) || ' on ' || r.name, '', true, '', concat(p.polcmd, p.polpermissive, p.polroles, p.polqual, p.polwithcheck)
   FROM pg_policy AS p JOIN relations AS r ON r.oid = p.polrelid

@@ -6,7 +6,7 @@ use writ_enforcement::ApprovedTemplate;
 use writ_model::approval::impact::{Impact, RowChanges, RowCounts};
 use writ_model::approval::template::Template;
 use writ_model::{Catalog, JointDigest};
-pub use writ_postgres::{DryRunObstacle, fill_template};
+pub use writ_postgres::{DryRunObstacle, SamplePlan, fill_template};
 
 use crate::gate::PostgresDecision;
 
@@ -82,8 +82,17 @@ pub struct DryRunRequest {
     pub names: Arc<crate::SessionNames>,
     /// The session's SET statements that can change the statement's meaning.
     pub settings: Vec<String>,
+    /// What to do besides running it.
+    pub plan: DryRunPlan,
+}
+
+/// The steps of a dry run that depend on its statement.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DryRunPlan {
     /// The conditions to check first.
     pub obstacles: Vec<DryRunObstacle>,
+    /// The sample of its rows for the approvers, if the database has row images.
+    pub sample: Option<SamplePlan>,
 }
 
 /// Analyses of held statements.
@@ -97,8 +106,8 @@ pub trait ApprovalSupport {
     /// Returns the impact of these statements, without a dry run.
     fn impact(&self, decisions: &[&PostgresDecision]) -> Option<Impact>;
 
-    /// Returns [`DryRunRequest::obstacles`], or the reason why the statement must have no dry run.
-    fn check_dry_run(&self, decision: &PostgresDecision) -> Result<Vec<DryRunObstacle>, String>;
+    /// Returns [`DryRunRequest::plan`], or the reason why the statement must have no dry run.
+    fn check_dry_run(&self, decision: &PostgresDecision) -> Result<DryRunPlan, String>;
 
     /// Calls [`parse_row_counts`] with the session's catalog.
     fn parse_row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts>;

@@ -8,12 +8,12 @@ use writ_model::approval::impact::{Impact, RowCounts};
 use writ_model::approval::template::Template;
 use writ_model::facts::WriteExtent;
 use writ_model::{Catalog, ColumnRef, StatementFacts, StatementKind, Verdict};
-use writ_postgres::{DryRunObstacle, ImpactContext};
+use writ_postgres::ImpactContext;
 
 use super::basis::BasisInputs;
 use super::{PolicyGate, definitions_digest};
 use crate::gate::PostgresDecision;
-use crate::gate::approval_support::{ApprovalSupport, parse_row_counts};
+use crate::gate::approval_support::{ApprovalSupport, DryRunPlan, parse_row_counts};
 use crate::policy_gate::StatementEvaluator;
 
 impl PolicyGate {
@@ -80,11 +80,15 @@ impl ApprovalSupport for PolicyGate {
     }
 
     fn impact(&self, decisions: &[&PostgresDecision]) -> Option<Impact> {
-        let texts = decisions
+        let statements: Vec<_> = decisions
             .iter()
-            .filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)));
+            .filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)))
+            .collect();
+        let is_captured = self.evaluator.inputs.session_terms().has_row_images;
+
         self.evaluator.with_impact_context(|context| {
-            let mut impact = writ_postgres::assess_impact(&texts.collect::<Vec<_>>(), context);
+            let mut impact = writ_postgres::assess_impact(&statements, context);
+            impact.undo = writ_postgres::predict_undo(&statements, is_captured, context);
             let known = self.evaluator.inputs.state().classified_catalog().known;
             known.add_downstream_copies(context.catalog, &mut impact);
             impact
@@ -94,9 +98,9 @@ impl ApprovalSupport for PolicyGate {
     /// Checks whether a statement that awaits approval may have a dry run. A dry run executes it on
     /// another connection and rolls it back, to count the rows that it would change.
     ///
-    /// Returns the obstacles that must still be ruled out on that connection, or else the reason
-    /// why there can be no dry run.
-    fn check_dry_run(&self, decision: &PostgresDecision) -> Result<Vec<DryRunObstacle>, String> {
+    /// Returns what remains to be done on that connection, or else the reason why
+    /// there can be no dry run.
+    fn check_dry_run(&self, decision: &PostgresDecision) -> Result<DryRunPlan, String> {
         if self.evaluator.may_reference_temp_relation(decision) {
             let reason = "it may use a temporary table, which no other connection can see";
             return Err(reason.to_owned());
@@ -115,8 +119,13 @@ impl ApprovalSupport for PolicyGate {
         };
 
         // The requester could learn about masked values from the outcome, even after the rollback.
+        let mut obstacles = scope.obstacles_to_check();
         if decision.guesses_per_row > 0 {
-            return Err("it changes or tests columns that are masked for the requester".to_owned());
+            let obstacle = self.evaluator.with_impact_context(|context| {
+                writ_postgres::check_single_guess(&sql, &decision.facts, context)
+            });
+            let reason = "it changes or tests columns that are masked for the requester";
+            obstacles.push(obstacle.flatten().ok_or(reason)?);
         }
 
         // The row count says as much as a SELECT of the same data. Describe such a SELECT, and ask
@@ -134,10 +143,15 @@ impl ApprovalSupport for PolicyGate {
         let policy =
             inputs.state().policies.decide(&inputs.subject(), &context, &query, &sensitive);
 
-        match policy.verdict {
-            Verdict::Allow => Ok(scope.obstacles_to_check()),
-            _ => Err("its counts would reveal rows that the requester may not read".to_owned()),
+        if !matches!(policy.verdict, Verdict::Allow) {
+            return Err("its counts would reveal rows that the requester may not read".to_owned());
         }
+
+        let matches_masked_values = decision.masking.matched_values > 0;
+        let sample = self.evaluator.with_impact_context(|context| {
+            writ_postgres::plan_sample(&decision.facts, &scope, matches_masked_values, context)
+        });
+        Ok(DryRunPlan { obstacles, sample: sample.flatten() })
     }
 
     fn parse_row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts> {

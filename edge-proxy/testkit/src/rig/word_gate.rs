@@ -7,7 +7,7 @@ use std::sync::Arc;
 use writ_audit::record::{DecisionKind, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
 use writ_edge_postgres::Gate;
-use writ_edge_postgres::gate::approval_support::{ApprovalSupport, parse_row_counts};
+use writ_edge_postgres::gate::approval_support::{ApprovalSupport, DryRunPlan, parse_row_counts};
 use writ_edge_postgres::gate::{
     CatalogFreshness, DdlWatch, LazyAsciiSql, LocalCatalogResult, PostgresDecision, RetainedColumn,
     SessionNames,
@@ -26,7 +26,7 @@ use writ_model::{
     BasisDigest, Budget, Catalog, ColumnRef, Decision, Denial, DurationMs, Epoch, HoldTerms,
     Limits, OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag, Timestamp, Verdict,
 };
-use writ_postgres::{DryRunObstacle, StatementHints};
+use writ_postgres::StatementHints;
 
 use crate::rig::frames::TYPE_WITH_CODE;
 

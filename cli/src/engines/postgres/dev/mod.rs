@@ -7,6 +7,7 @@ use std::path::Path;
 
 use writ_decision::limited_roles::{RoleAction, RoleRequest};
 use writ_model::config::{CA_FILE_TAG, DatabaseEngine};
+use writ_model::row_images::{DEFAULT_MEGABYTES_MAX, DEFAULT_RETENTION, RowImageSetup};
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
@@ -172,6 +173,25 @@ struct PostgresStartup {
     setup_session: Option<tokio_postgres::Client>,
 }
 
+impl PostgresStartup {
+    /// Turns on the sample shop's row images before its roles exist. A later start keeps what an administrator has chosen.
+    async fn enable_row_images_once(&self, setup_session: &tokio_postgres::Client) -> Result<()> {
+        let find_role =
+            format!("SELECT FROM pg_roles WHERE rolname = '{SHOP_DATABASE}_restricted'");
+        if !pg_client::query_rows(setup_session, &find_role).await?.is_empty() {
+            return Ok(());
+        }
+
+        let request = RoleRequest::for_row_images(RowImageSetup::Enable {
+            retention: DEFAULT_RETENTION,
+            megabytes_max: DEFAULT_MEGABYTES_MAX,
+            is_dry_run: false,
+        });
+        send_request(&self.administrator, &request).await??;
+        Ok(())
+    }
+}
+
 #[tonic::async_trait(?Send)]
 impl EdgeStartup for PostgresStartup {
     async fn check_reached(&self, _: AdminClient) -> Result<bool> {
@@ -187,6 +207,8 @@ impl EdgeStartup for PostgresStartup {
 
     async fn set_up_roles(&self) -> Result<()> {
         let Some(setup_session) = &self.setup_session else { return Ok(()) };
+        self.enable_row_images_once(setup_session).await?;
+
         print_progress(
             "PostgreSQL: granting the unmasked columns to the restricted role and the writer role",
         );

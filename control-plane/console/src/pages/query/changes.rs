@@ -114,7 +114,7 @@ impl PageQueries<'_> {
         Ok(changes)
     }
 
-    async fn rows(&self, filter: ChangeFilter) -> PageResult<Vec<ChangedRow>> {
+    pub(super) async fn rows(&self, filter: ChangeFilter) -> PageResult<Vec<ChangedRow>> {
         let result = self.call(RowImageCall::ChangedRows(filter)).await?;
         let parse = |row| ChangedRow::from_result_row(&|name| field(&result, row, name)).ok();
         Ok(result.rows.iter().filter_map(parse).collect())
@@ -257,18 +257,29 @@ fn render_rows(parts: &[&ChangedTable], rows: &[ChangedRow], counts_rest: bool) 
     let key_columns = parts.first().map(|it| it.key_columns.as_slice()).unwrap_or_default();
     let total: u64 = parts.iter().map(|it| it.row_count()).sum();
     let missing = total.saturating_sub(rows.len() as u64);
-    let hidden: BTreeSet<&String> = rows.iter().flat_map(|row| &row.hidden_columns).collect();
 
     html! {
         (view::table("Changed rows", &["Change", "Operation", "Row", "Values"], &html! {
-            @for row in rows { (render_row(row, key_columns)) }
+            @for row in rows { tr { td { (row.change) ":" (row.number) } (render_row_cells(row, key_columns, &BTreeSet::new())) } }
         }))
         @if counts_rest && missing > 0 { p.hint { "Not shown: " (pluralize(missing, "row")) ". Use " code { "writ changes show" } "." } }
-        @if !hidden.is_empty() { p.hint { "Masked for you, and not compared: " (Untrusted(&Vec::from_iter(hidden.into_iter().cloned()).join(", "))) } }
+        (render_hidden_columns(rows))
     }
 }
 
-fn render_row(row: &ChangedRow, key_columns: &[String]) -> Html {
+pub(super) fn render_hidden_columns(rows: &[ChangedRow]) -> Html {
+    let hidden = rows.first().map(|row| row.hidden_columns.join(", ")).unwrap_or_default();
+    html! {
+        @if !hidden.is_empty() { p.hint { "Masked for you, and not compared: " (Untrusted(&hidden)) } }
+    }
+}
+
+/// Renders the operation, the key and the values of a row. `assigned` has the columns that its statement is known to assign.
+pub(super) fn render_row_cells(
+    row: &ChangedRow,
+    key_columns: &[String],
+    assigned: &BTreeSet<String>,
+) -> Html {
     let operation = match (&row.old, &row.new) {
         (Some(_), Some(_)) => badge(Tone::Info, "Updated"),
         (Some(_), None) => badge(Tone::Bad, "Deleted"),
@@ -276,20 +287,20 @@ fn render_row(row: &ChangedRow, key_columns: &[String]) -> Html {
     };
 
     html! {
-        tr {
-            td { (row.change) ":" (row.number) }
-            td { (operation) }
-            td.name { code { (Untrusted(&row.describe_key(key_columns))) } }
-            td.wide.values {
-                @for (name, before, after) in row.differences(key_columns) {
-                    span {
-                        (Untrusted(name)) " "
-                        @if let Some(value) = &before { del.bad { (Untrusted(value)) } }
-                        @if before.is_some() && after.is_some() { " → " }
-                        @if let Some(value) = &after { ins.good { (Untrusted(value)) } }
-                    }
-                    " "
+        td { (operation) }
+        td.name { code { (Untrusted(&row.describe_key(key_columns))) } }
+        td.wide.values {
+            @for (name, before, after) in row.differences(key_columns) {
+                span {
+                    (Untrusted(name)) " "
+                    @if let Some(value) = &before { del.bad { (Untrusted(value)) } }
+                    @if before.is_some() && after.is_some() { " → " }
+                    @if let Some(value) = &after { ins.good { (Untrusted(value)) } }
                 }
+                " "
+            }
+            @for name in row.hidden_assignments(assigned) {
+                span { (Untrusted(name)) " " em.muted { "assigned" } } " "
             }
         }
     }

@@ -2,6 +2,7 @@
 
 pub(super) mod changes;
 mod result;
+pub(super) mod sample;
 mod schema;
 
 use std::net::SocketAddr;

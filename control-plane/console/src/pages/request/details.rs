@@ -1,7 +1,7 @@
 //! The facts about a request, in the order in which an approver needs them.
 
 use maud::{Html, html};
-use writ_model::row_images::{RowImageCall, UndoPlan, join_numbers};
+use writ_model::row_images::{UndoPlan, join_numbers};
 use writ_proto::v1;
 
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted};
@@ -12,25 +12,30 @@ const COMMENT_CHARS_MAX: usize = 300;
 /// The longest excerpt of the client's application name or address, in characters.
 const CLIENT_CHARS_MAX: usize = 63;
 /// The sections of an impact report that are shown directly below the SQL.
-pub(super) const MEASURED_SECTIONS: [&str; 3] = ["Copies", "Dry run", "Limit"];
+pub(super) const MEASURED_SECTIONS: [&str; 5] = ["Copies", "Dry run", "Limit", "Sample", "Undo"];
 /// The maximum number of sensitive columns that are listed.
 const COLUMNS_MAX: usize = 50;
 
 /// Renders what an approver needs besides the SQL: the reason, and the measured or expected effect.
 pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Html {
-    let sections = request.impact().map(|impact| impact.sections()).unwrap_or_default();
+    let impact = request.impact().unwrap_or_default();
+    let sections = impact.sections();
     let measured_sections = sections.iter().filter(|(title, _)| MEASURED_SECTIONS.contains(title));
     let reason_label =
         if request.has_statement() { "Why it is held" } else { "Requester's reason" };
 
     html! {
         dl.facts {
-            @if let Some(RowImageCall::Undo(plan)) = RowImageCall::from_sql(&request.statement_text) {
+            @if let Some(plan) = UndoPlan::from_sql(&request.statement_text) {
                 (render_undo(request, &plan))
             } @else {
                 @for (title, lines) in measured_sections {
                     @let text = html! { @for line in lines { div { (Untrusted(line)) } } };
                     (detail_entry(title, &text))
+                }
+                @if impact.sample().is_some() {
+                    @let link = html! { a href={ "/approvals/" (approval.id) "/sample" } { "See old and new rows" } };
+                    (detail_entry("Sample", &link))
                 }
             }
             (text_detail_entry("Without a tag, readable by", &approval.exposed_to))

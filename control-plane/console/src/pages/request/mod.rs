@@ -51,7 +51,10 @@ pub(crate) struct VoteForm {
     sessions: u32,
 }
 
-async fn load_approval(mut client: ControlPlaneClient, id: &str) -> PageResult<v1::Approval> {
+pub(super) async fn load_approval(
+    mut client: ControlPlaneClient,
+    id: &str,
+) -> PageResult<v1::Approval> {
     let reply = client.show_approval(v1::ShowApprovalRequest { id: id.to_owned() }).await;
     reply.map(tonic::Response::into_inner).map_err(|status| match status.code() {
         tonic::Code::NotFound | tonic::Code::InvalidArgument => PageError::not_found(

@@ -11,7 +11,7 @@ CREATE TABLE IF NOT EXISTS writ.images (
     old_row text,
     new_row text,
     checksum bigint,
-    marker text CHECK (marker IN ('truncated', 'too large', 'erased', 'undo')),
+    marker text CHECK (marker IN ('truncated', 'uncovered', 'too large', 'erased', 'undo')),
     undoes bigint[]
 );
 CREATE INDEX IF NOT EXISTS images_change ON writ.images (change);
@@ -21,6 +21,27 @@ CREATE INDEX IF NOT EXISTS images_undo ON writ.images (change) WHERE marker = 'u
 ALTER TABLE writ.images ALTER old_row SET STATISTICS 0, ALTER new_row SET STATISTICS 0, ALTER checksum SET STATISTICS 0;
 -- The compressed size of an image would tell whether a value that the writer has chosen resembles a masked one.
 ALTER TABLE writ.images ALTER old_row SET STORAGE EXTERNAL, ALTER new_row SET STORAGE EXTERNAL;
+
+-- The first rows that a held statement changed in its dry run. The edge carries them across the rollback.
+CREATE TABLE IF NOT EXISTS writ.samples (
+    -- The digest of the statement. Equal statements share a sample, so that their sessions can share a request.
+    statement text PRIMARY KEY,
+    -- Reading the sample requires this ID, which its request has.
+    id uuid NOT NULL DEFAULT gen_random_uuid(),
+    at timestamptz NOT NULL DEFAULT now(),
+    dry_run bigint NOT NULL,
+    -- The tables and columns that the statement read. The sample tells something about them, so its reader needs them too.
+    sources jsonb,
+    images json
+);
+ALTER TABLE writ.samples ALTER images SET STATISTICS 0, ALTER images SET STORAGE EXTERNAL;
+
+-- Deletes the samples that are older than a day or than the images, and all but the newest 200.
+CREATE OR REPLACE FUNCTION writ.expire_samples() RETURNS void LANGUAGE sql
+SET search_path = pg_catalog, pg_temp AS $$
+    DELETE FROM writ.samples WHERE at < now() - least(interval '1 day', (SELECT retention FROM writ.settings()))
+        OR statement IN (SELECT statement FROM writ.samples ORDER BY at DESC OFFSET 200)
+$$;
 
 -- Identifies a table's columns and their types. An image can be read only under the layout that it was written with.
 -- A restored dump has other OIDs, so the layout includes that of the images.
@@ -64,6 +85,25 @@ BEGIN
     RETURN NULL;
 END $$;
 
+-- Marks a change that has also written to a table without images, so that no undo restores only a part of it.
+CREATE OR REPLACE FUNCTION writ.mark_uncovered_writes() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    INSERT INTO writ.images (label, relation, marker)
+    SELECT NEW.label, c.oid, 'uncovered' FROM pg_class AS c
+    WHERE c.oid = ANY (ARRAY(SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock'))
+        AND c.oid >= 16384 AND c.relpersistence <> 't' AND c.relnamespace <> 'writ'::regnamespace
+        AND (c.relkind = 'f' OR (c.relkind = 'r'
+            AND pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid) + pg_stat_get_xact_tuples_deleted(c.oid) > 0
+            AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname = 'writ_images' AND tgenabled IN ('O', 'A'))));
+    RETURN NULL;
+END $$;
+
+-- It runs once for each change, at its commit.
+DROP TRIGGER IF EXISTS writ_commit ON writ.images;
+CREATE CONSTRAINT TRIGGER writ_commit AFTER INSERT ON writ.images DEFERRABLE INITIALLY DEFERRED FOR EACH ROW
+WHEN (NEW.marker IS NULL AND current_setting('writ.image_count', true) = '1') EXECUTE FUNCTION writ.mark_uncovered_writes();
+
 -- Returns the tables that lack a working capture trigger. Partitions have their own, so their parents need none.
 CREATE OR REPLACE FUNCTION writ.uncovered_tables() RETURNS SETOF regclass LANGUAGE sql STABLE
 SET search_path = pg_catalog, pg_temp AS $$
@@ -91,7 +131,7 @@ END $$;
 CREATE OR REPLACE FUNCTION writ.erase(changes bigint[]) RETURNS bigint LANGUAGE sql
 SET search_path = pg_catalog, pg_temp AS $$
     WITH removed AS (
-        DELETE FROM writ.images WHERE change = ANY (changes) AND (marker IS NULL OR marker = 'truncated') RETURNING change, at, label
+        DELETE FROM writ.images WHERE change = ANY (changes) AND (marker IS NULL OR marker IN ('truncated', 'uncovered')) RETURNING change, at, label
     ), marked AS (
         INSERT INTO writ.images (change, at, label, marker)
         SELECT change, min(at), min(label), 'erased' FROM removed GROUP BY change RETURNING 1
@@ -115,6 +155,7 @@ DECLARE
     bytes_max bigint := (SELECT s.bytes_max FROM writ.settings() AS s);
 BEGIN
     DELETE FROM writ.images WHERE change = ANY (ARRAY(SELECT writ.expired_changes()));
+    PERFORM writ.expire_samples();
 
     PERFORM writ.erase(ARRAY(
         SELECT change FROM (

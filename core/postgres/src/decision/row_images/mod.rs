@@ -8,17 +8,18 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use writ_decision::VisibleColumn;
 use writ_model::facts::WriteExtent;
-use writ_model::row_images::{ChangeFilter, RowImageCall, UndoPlan};
+use writ_model::row_images::{ChangeFilter, ColumnsByTable, RowImageCall, UndoPlan};
 use writ_model::{
     Catalog, Denial, DurationMs, OpaqueReason, Relation, RelationKind, RelationUse, StatementFacts,
     StatementKind,
 };
 
 use crate::hardening::hex_encoded_sql_text;
+use crate::impact::row_images::SCHEMA;
+pub use crate::impact::row_images::is_installed;
 
 /// The built-in rule that refuses a call, or any other use of the images.
 pub const ROW_IMAGES_RULE: &str = "row-images";
-const SCHEMA: &str = "writ";
 /// The comment by which Writ recognizes its schema.
 const SCHEMA_COMMENT: &str = "Row images of Writ. Remove them with: writ changes disable";
 
@@ -61,6 +62,7 @@ $$;
         include_str!("capture.sql"),
         include_str!("reading.sql"),
         include_str!("undo.sql"),
+        include_str!("samples.sql"),
         include_str!("privileges.sql"),
     ];
     parts.join("\n")
@@ -70,12 +72,6 @@ $$;
 #[must_use]
 pub fn removal_script() -> String {
     format!("{}\nDROP SCHEMA IF EXISTS {SCHEMA} CASCADE;", own_schema_check())
-}
-
-/// Returns true if the database has row images.
-#[must_use]
-pub fn is_installed(catalog: &Catalog) -> bool {
-    catalog.functions_named("capture").any(|function| function.schema == SCHEMA)
 }
 
 /// Returns the refusal of a statement that calls a function of the images, or defines something in their schema. No rule
@@ -160,6 +156,8 @@ impl<'a> CallPlanner<'a> {
             });
         }
 
+        self.check_sources(&filter.sources)?;
+
         let readable = (self.visible_columns)(table).ok_or_else(|| Denial {
             reason: format!("you may not read {}.{}", table.schema, table.name),
             next_step: "ask an administrator for access".to_owned(),
@@ -197,6 +195,33 @@ impl<'a> CallPlanner<'a> {
             StatementFacts::for_plain_select(relation_use(table, shown.into_iter().collect())),
             sql,
         ))
+    }
+
+    /// Refuses a sample unless the principal could have read what its statement has read.
+    fn check_sources(&self, sources: &ColumnsByTable) -> Result<(), Denial> {
+        for (name, columns) in sources {
+            let is_named = |it: &&Relation| format!("{}.{}", it.schema, it.name) == *name;
+            let mut relations = self.catalog.relations().iter().filter(is_named).peekable();
+
+            let is_known = relations.peek().is_some();
+            if !is_known || !relations.all(|relation| self.sees_unmasked(relation, columns)) {
+                return Err(Denial {
+                    reason: format!(
+                        "the statement reads data of {name} that is masked or closed for you, and its sample would reveal that"
+                    ),
+                    next_step: "decide on its row counts, or leave it to an approver who may read that data".to_owned(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn sees_unmasked(&self, relation: &'a Relation, columns: &BTreeSet<String>) -> bool {
+        let Some(visible) = (self.visible_columns)(relation) else { return false };
+        let is_unmasked = |name: &String| {
+            visible.iter().any(|it| it.column.name == *name && it.mask_tag.is_none())
+        };
+        !relation.row_security && columns.iter().all(is_unmasked)
     }
 
     fn plan_undo(&self, plan: &UndoPlan) -> Result<(StatementFacts, String), Denial> {

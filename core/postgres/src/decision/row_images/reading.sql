@@ -5,17 +5,22 @@ SET search_path = pg_catalog, pg_temp AS $$
     WHERE c.conrelid = wanted AND c.contype = 'p' AND a.attrelid = wanted AND a.attnum = k.number
 $$;
 
--- Returns the timestamps that a trigger sets in each updated row, such as updated_at. An undo cannot restore them.
+-- Returns the timestamps and the version counters that a trigger sets in each updated row, such as updated_at. An undo cannot restore them.
 CREATE OR REPLACE FUNCTION writ.stamped_columns(wanted oid) RETURNS name[] LANGUAGE sql STABLE
 SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(array_agg(a.attname ORDER BY a.attnum), '{}') FROM pg_attribute AS a
-    WHERE a.attrelid = wanted AND a.attnum > 0 AND a.atttypid IN ('timestamp'::regtype, 'timestamptz'::regtype) AND EXISTS (
+    WHERE a.attrelid = wanted AND a.attnum > 0 AND EXISTS (
         SELECT FROM pg_trigger AS t JOIN pg_proc AS f ON f.oid = t.tgfoid
         -- The bits stand for FOR EACH ROW, BEFORE and UPDATE.
-        WHERE t.tgrelid = wanted AND t.tgenabled <> 'D' AND t.tgtype & 19 = 19 AND (
-            a.attname::text = ANY (string_to_array(encode(t.tgargs, 'escape'), '\000'))
-            OR lower(a.attname) IN (
-                SELECT found[1] FROM regexp_matches(lower(f.prosrc), '(?:;|begin|then|else)\s*new\."?(\w+)"?\s*:?=', 'g') AS found)))
+        WHERE t.tgrelid = wanted AND t.tgenabled <> 'D' AND t.tgtype & 19 = 19 AND CASE
+            WHEN a.atttypid IN ('timestamp'::regtype, 'timestamptz'::regtype) THEN
+                a.attname::text = ANY (string_to_array(encode(t.tgargs, 'escape'), '\000'))
+                OR lower(a.attname) IN (
+                    SELECT found[1] FROM regexp_matches(lower(f.prosrc), '(?:;|begin|then|else)\s*new\."?(\w+)"?\s*:?=', 'g') AS found)
+            WHEN a.atttypid IN ('int2'::regtype, 'int4'::regtype, 'int8'::regtype) THEN
+                lower(a.attname) IN (
+                    SELECT found[1] FROM regexp_matches(lower(f.prosrc), 'new\."?(\w+)"?\s*:?=\s*(?:old|new)\."?\1"?\s*\+\s*1\s*;', 'g') AS found)
+            END)
 $$;
 
 -- Returns each change that was undone, unless that undo was undone too.
@@ -53,6 +58,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         WHEN marker = 'erased' THEN 'its images were erased'
         WHEN marker = 'too large' THEN 'it changed more than 250,000 rows'
         WHEN marker = 'truncated' THEN format('it truncated %s', relation::regclass)
+        WHEN marker = 'uncovered' THEN format('%s had no row images', relation::regclass)
         WHEN writ.layout(relation) IS NULL THEN 'one of its tables was dropped'
         WHEN layouts <> ARRAY[writ.layout(relation)] THEN format('the columns of %s have changed', relation::regclass)
         WHEN is_edited THEN format('its images of %s were edited', relation::regclass)
@@ -106,7 +112,8 @@ CREATE OR REPLACE FUNCTION writ.changed_rows(filter jsonb)
 RETURNS TABLE (change bigint, number bigint, has_old boolean, has_new boolean, old_values text[], new_values text[])
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     WITH target AS MATERIALIZED (
-        SELECT oid, writ.layout(oid) AS layout, writ.matching_changes(filter) AS changes FROM pg_class
+        SELECT oid, writ.layout(oid) AS layout, CASE WHEN filter->>'sample' IS NULL THEN writ.matching_changes(filter) END AS changes
+        FROM pg_class
         WHERE oid = (filter->>'relation')::oid AND NOT relrowsecurity AND has_schema_privilege(session_user, relnamespace, 'USAGE')
     ), listed AS MATERIALIZED (
         SELECT array_agg(attname::text ORDER BY attnum) AS names,
@@ -117,7 +124,12 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     ), images AS (
         SELECT i.change, row_number() OVER (PARTITION BY i.change ORDER BY i.at) AS number, i.at, i.old_row, i.new_row
         FROM target, writ.images AS i
-        WHERE i.change = ANY (target.changes) AND i.relation = target.oid AND i.layout = target.layout AND i.marker IS NULL)
+        WHERE i.change = ANY (target.changes) AND i.relation = target.oid AND i.layout = target.layout AND i.marker IS NULL
+        UNION ALL
+        SELECT 0, i.number, i.at, i.old_row, i.new_row
+        FROM target, writ.samples AS s,
+            json_to_recordset(s.images) AS i (relation oid, layout bigint, number bigint, at timestamptz, old_row text, new_row text)
+        WHERE s.id::text = filter->>'sample' AND s.sources = coalesce(filter->'sources', '{}') AND i.relation = target.oid AND i.layout = target.layout)
     SELECT change, number, old_row IS NOT NULL, new_row IS NOT NULL, writ.fields(old_row, positions), writ.fields(new_row, positions)
     FROM (
         SELECT * FROM images, listed

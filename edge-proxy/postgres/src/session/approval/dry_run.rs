@@ -130,11 +130,10 @@ fn record_dry_run_intent(
     cx: &mut StepContext<'_>,
 ) -> Result<DryRunStep, String> {
     let DryRunSubject { decision, bind, digest, is_recheck } = subject;
-    let obstacles = gate.check_dry_run(decision)?;
+    let plan = gate.check_dry_run(decision)?;
 
-    // The row count answers the statement's `Match` filters, even if nobody approves it.
-    if !is_recheck && decision.masking.matched_values > 0 {
-        gate.budgets().charge_bits(cx.now, decision.masking.matched_values);
+    if !is_recheck {
+        charge_leaked_bits(decision, gate, cx.now)?;
     }
 
     // A dry run is recorded as a statement of its own.
@@ -166,9 +165,31 @@ fn record_dry_run_intent(
         number,
         digest,
         is_recheck,
-        obstacles,
+        plan,
     };
     Ok(DryRunStep::Recording { seq, request: Box::new(request) })
+}
+
+/// Charges what a dry run can tell about masked values, even if nobody approves it (E3). Its row count answers the
+/// statement's `Match` filters, and each value that it writes to a masked column is a guess that is rolled back.
+fn charge_leaked_bits(
+    decision: &PostgresDecision,
+    gate: &impl Gate,
+    now: Timestamp,
+) -> Result<(), String> {
+    let guesses = u64::from(decision.guesses_per_row);
+    let bits = decision.masking.matched_values.saturating_add(guesses);
+
+    // The approved statement needs a bit too.
+    let budget = gate.budgets().bits_left(&decision.policy.limits, now);
+    if guesses > 0 && budget.is_some_and(|it| it.remaining <= bits) {
+        return Err("the requester's budget for changes to masked columns is used up".to_owned());
+    }
+
+    if bits > 0 {
+        gate.budgets().charge_bits(now, bits);
+    }
+    Ok(())
 }
 
 /// Returns the sequence number of a dry run's intent, unless it is durable.

@@ -16,6 +16,7 @@ use writ_model::approval::impact::{DryRunResult, RowCounts};
 use writ_model::text::format_thousands;
 use writ_model::{Catalog, JointDigest, PrincipalId};
 
+use super::dry_run_sample::Sampler;
 use super::estimate::{EstimateRequest, parse_explain_row_estimate, set_session_context_sql};
 use super::{PostgresReadError, READER_CONNECT_LIMITS, open_internal_connection, run_query};
 use crate::engines::postgres::upstream::{QueryError, QueryParameters, UpstreamConnection};
@@ -71,9 +72,12 @@ impl DryRuns {
     /// Performs a dry run for `principal`: executes a statement that awaits approval, counts the
     /// rows that it changes, and rolls it back. A failure is returned as "not measured", with a
     /// reason.
+    ///
+    /// `target` has the requester's login. `main_login` only stores the sample.
     pub(crate) async fn run(
         &self,
         target: ConnectTarget<'_>,
+        main_login: ConnectTarget<'_>,
         principal: &PrincipalId,
         catalog: &Catalog,
         request: &DryRunRequest,
@@ -104,11 +108,19 @@ impl DryRuns {
             let mut upstream =
                 open_internal_connection(target, &READER_CONNECT_LIMITS, STATEMENT_TIME_MAX)
                     .await?;
-            let result = measure_impact(&mut upstream, principal, catalog, request).await;
+            let mut sampler = Sampler::new(main_login, request);
+            let tables =
+                measure_impact(&mut upstream, &mut sampler, principal, catalog, request).await;
             // Closing would roll back too, but the locks must be gone before approvers are asked.
             let _ = run_query(&mut upstream, "ROLLBACK").await;
             upstream.close().await;
-            result
+
+            Ok(match tables? {
+                Ok(tables) => {
+                    DryRunResult::Measured { tables, sample: sampler.store().await.map(Box::new) }
+                }
+                Err(reason) => DryRunResult::not_measured(reason),
+            })
         };
         let result = tokio::time::timeout(TOTAL_TIME_MAX, dry_run)
             .await
@@ -137,21 +149,22 @@ fn failure_reason(error: &PostgresReadError) -> String {
 }
 
 /// Executes the statement of `request` in a transaction, and counts the rows that it changes in
-/// each table, so that approvers can see its impact. Returns "not measured", with a reason, if the
+/// each table, so that approvers can see its impact. The inner error is the reason why the
 /// statement should not be run. The caller must roll the transaction back.
 async fn measure_impact(
     upstream: &mut UpstreamConnection,
+    sampler: &mut Sampler<'_>,
     principal: &PrincipalId,
     catalog: &Catalog,
     request: &DryRunRequest,
-) -> Result<DryRunResult, PostgresReadError> {
-    let DryRunRequest { sql, bind, types, names, settings, obstacles, .. } = request;
+) -> Result<Result<RowCounts, String>, PostgresReadError> {
+    let DryRunRequest { sql, bind, types, names, settings, plan, .. } = request;
 
     // An obstacle is a condition that rules out a dry run. Its query returns rows if it applies.
-    for obstacle in obstacles {
+    for obstacle in &plan.obstacles {
         let rows = run_query(upstream, &obstacle.query).await?;
         if !rows.is_empty() {
-            return Ok(DryRunResult::not_measured(obstacle.reason));
+            return Ok(Err(obstacle.reason.to_owned()));
         }
     }
 
@@ -173,24 +186,27 @@ async fn measure_impact(
     let set_context = set_session_context_sql(session);
     let set_strings =
         format!("SET LOCAL standard_conforming_strings = {}", names.standard_conforming_strings);
-    run_query(upstream, &format!("BEGIN READ WRITE; {set_context}; {set_strings}")).await?;
+    // The transaction must see the row with which the main login permits its sample.
+    let begin = "BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE";
+    run_query(upstream, &format!("{begin}; {set_context}; {set_strings}")).await?;
 
     // Rolled-back rows take space until the next VACUUM, so a large change is not executed.
     let explain = format!("EXPLAIN (FORMAT JSON) {sql}");
-    let plan = upstream.query_with_parameters(&explain, parameters).await?;
-    let estimated_rows = parse_explain_row_estimate(plan)?;
+    let explained = upstream.query_with_parameters(&explain, parameters).await?;
+    let estimated_rows = parse_explain_row_estimate(explained)?;
     if estimated_rows > f64::from(ROWS_MAX) {
         let reason =
             format!("the planner expects more than {} rows", format_thousands(ROWS_MAX.into()));
-        return Ok(DryRunResult::not_measured(reason));
+        return Ok(Err(reason));
     }
 
     // The impact is the difference between the row counts before and after the statement.
     let Some(before) = read_row_counts(upstream, catalog).await? else {
-        return Ok(DryRunResult::not_measured(
-            "track_counts is off in the database, or it writes to a foreign table",
-        ));
+        let reason = "track_counts is off in the database, or it writes to a foreign table";
+        return Ok(Err(reason.to_owned()));
     };
+
+    sampler.start(upstream, estimated_rows).await;
 
     // EXPLAIN ANALYZE executes the statement, and discards the rows of RETURNING in the server.
     let execute = format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}");
@@ -199,7 +215,8 @@ async fn measure_impact(
     run_query(upstream, RUN_DEFERRED_CONSTRAINTS_SQL).await?;
 
     let after = read_row_counts(upstream, catalog).await?.ok_or(PostgresReadError::Shape)?;
-    Ok(DryRunResult::Measured { tables: after.excess_over(&before) })
+    sampler.take(upstream).await;
+    Ok(Ok(after.excess_over(&before)))
 }
 
 async fn read_row_counts(

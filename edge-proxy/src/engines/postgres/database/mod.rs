@@ -4,6 +4,7 @@ mod catalog_reader;
 mod census;
 mod deployments;
 pub(super) mod dry_run;
+mod dry_run_sample;
 mod estimate;
 mod roles;
 mod row_images;

@@ -150,6 +150,8 @@ impl PostgresDatabase {
             RowImageSetup::Erase(changes) => {
                 let numbers: Vec<String> = changes.iter().map(i64::to_string).collect();
                 let erase = format!("SELECT writ.erase('{{{}}}')", numbers.join(","));
+                // A sample can have the same rows, and cannot be searched.
+                run_query(&mut connection, "DELETE FROM writ.samples").await?;
                 let count = expect_single_text_value(run_query(&mut connection, &erase).await?)?;
                 vec![format!("erased the images of {count} of {} changes", changes.len())]
             }

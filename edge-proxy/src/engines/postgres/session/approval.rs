@@ -53,8 +53,13 @@ impl PostgresTask {
         let shared = served.dry_runs.shared_result_slot(&request);
         self.dry_run = (!request.is_recheck).then(|| Arc::clone(&shared));
         self.supervisor.services.background_runtime.spawn(async move {
-            let run =
-                async || served.dry_runs.run(login.target(), &principal, &catalog, &request).await;
+            let run = async || {
+                let main_login = served.main_login_target();
+                served
+                    .dry_runs
+                    .run(login.target(), main_login, &principal, &catalog, &request)
+                    .await
+            };
             let result = Box::new(shared.get_or_init(run).await.clone());
             events.reply(EffectReply::DryRun(request.number, result));
         });

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use writ_audit::EncodedStatement;
-use writ_edge_postgres::gate::approval_support::{ApprovalSupport, parse_row_counts};
+use writ_edge_postgres::gate::approval_support::{ApprovalSupport, DryRunPlan, parse_row_counts};
 use writ_edge_postgres::gate::{
     CatalogFreshness, DdlWatch, LocalCatalogResult, PostgresDecision, RetainedColumn, SessionNames,
 };
@@ -19,7 +19,7 @@ use writ_model::approval::template::Template;
 use writ_model::facts::SessionEffect;
 use writ_model::sqlstate::SqlState;
 use writ_model::{BasisDigest, Catalog, Decision, DurationMs, StatementFacts, Timestamp, Verdict};
-use writ_postgres::{DryRunObstacle, StatementHints};
+use writ_postgres::StatementHints;
 
 use crate::rig::{WordGate, profile, verdict};
 
