@@ -196,8 +196,9 @@ const BY_PERSON: &str = "SELECT actor_user, count(*), sum(\"rows\") FROM stateme
 async fn slow_three_workers_return_the_same_results_as_a_single_lake() {
     let cluster = Cluster::start(3, SqlHost::InProcess).await;
     cluster.delete_local_derived();
-    for (name, sql, _) in crate::sql::questions::expected_answers() {
-        assert!(!cluster.assert_same_rows("user:erin", &sql).await.is_empty(), "{name}");
+    for (name, sql, expected) in crate::sql::questions::expected_answers() {
+        let rows = cluster.assert_same_rows("user:erin", &sql).await;
+        assert_eq!(rows.is_empty(), expected.is_empty(), "{name}");
     }
     for sql in [
         BY_PERSON,
