@@ -63,3 +63,26 @@ def test_a_write_to_a_column_that_a_materialized_view_reads_is_held(dev, name, q
     assert "pack.hold-index-probes" in held.request["rules"]
     deny(dev, held)
     assert dev.psql("DEVELOPER", f"UPDATE {table} SET n = 1 WHERE id = 500") == "UPDATE 1"
+
+
+@pytest.mark.parametrize("name, index", [
+    ("plain", "(birth_date)"), ("included", "(n) INCLUDE (birth_date)"), ("predicate", "(n) WHERE birth_date > '1980-01-01'"),
+    ("expression", "((birth_date + 1))")], ids=["plain", "included", "predicate", "expression"])
+def test_an_update_of_an_indexed_masked_column_needs_a_key_or_an_approval(dev, name, index):
+    """After a rollback, the index has an entry for each row whose guess was wrong. A failed statement reports no row count to charge."""
+    table = f"entries_{name}"
+    create(dev, table, f"CREATE TABLE {table} (id int PRIMARY KEY, n int, birth_date date)", f"INSERT INTO {table} SELECT id, id, birth_date FROM customers")
+    until("the mask", lambda: f"{table}.birth_date" in dev.writ("databases", "classify", "shop", token="ADMIN").stdout)
+    update = f"UPDATE {table} SET birth_date = '1980-01-01' WHERE n < 3"
+    assert dev.psql("DEVELOPER", update) == "UPDATE 2", "control: the column has no index yet"
+
+    create(dev, f"{table}_later", f"CREATE INDEX ON {table} {index}", f"CREATE TABLE {table}_later ()")
+    merge = f"MERGE INTO {table} USING (SELECT 3 AS n) AS s ON {table}.n < s.n WHEN MATCHED THEN UPDATE SET birth_date = '1980-01-01'"
+    for statement in update, f"EXPLAIN ANALYZE {update}", merge:
+        held = dev.hold(statement)
+        assert "pack.hold-index-probes" in held.request["rules"]
+        deny(dev, held)
+
+    assert dev.psql("DEVELOPER", f"UPDATE {table} SET birth_date = '1980-01-01' WHERE id IN (1, 2)") == "UPDATE 2"
+    assert dev.psql("DEVELOPER", f"UPDATE {table} SET n = n WHERE n < 3") == "UPDATE 2"
+    assert dev.psql("ADMIN", update) == "UPDATE 2"

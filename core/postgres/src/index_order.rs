@@ -1,4 +1,4 @@
-//! Finds writes that would show a masked principal how a value compares with the masked values of other rows (E3).
+//! Finds writes after which an index would show a masked principal how a value compares with masked values (E3).
 
 use writ_model::mask::UNCLASSIFIED;
 use writ_model::{
@@ -26,6 +26,21 @@ pub fn indexes_ordered_by_masks<'c>(
         return Vec::new();
     }
 
+    let masked = columns_with_masked_values(catalog, masks, table);
+    let mut masked_keys = Vec::new();
+    for index in indexes {
+        let keys = masked.iter().filter(|column| index.columns.contains(&column.number));
+        masked_keys.extend(keys.map(|column| (index.name.as_str(), *column)));
+    }
+    masked_keys
+}
+
+/// Returns the masked columns of a table, and those that are generated from one.
+fn columns_with_masked_values<'c>(
+    catalog: &'c Catalog,
+    masks: &ColumnMasks,
+    table: &'c Relation,
+) -> Vec<&'c Column> {
     // A column that is masked only until it is classified does not count.
     let excludes_children = false;
     let column_masks = mask::effective_column_masks(catalog, masks, table, excludes_children);
@@ -33,19 +48,36 @@ pub fn indexes_ordered_by_masks<'c>(
         column_masks.get(&column.name).is_some_and(|mask| mask.tag.as_str() != UNCLASSIFIED)
     };
 
-    let mut masked_keys = Vec::new();
-    for index in indexes {
-        for column in &table.columns {
-            if !index.columns.contains(&column.number) {
-                continue;
-            }
-            // A generated column counts as masked if it is computed from a masked column.
-            if is_masked(column) || generation_sources(catalog, table, column).any(is_masked) {
-                masked_keys.push((index.name.as_str(), column));
-            }
-        }
+    let columns = table.columns.iter();
+    columns
+        .filter(|it| is_masked(it) || generation_sources(catalog, table, it).any(is_masked))
+        .collect()
+}
+
+/// The properties of a statement that decide which indexes its writes can probe.
+#[derive(Clone, Copy)]
+struct ProbingStatement {
+    assigns_masked_column: bool,
+    /// True if the SQL does not show how many existing rows it updates.
+    updates_unknown_rows: bool,
+}
+
+/// Returns the masked columns of a table whose indexes would reveal something after the statement writes them.
+fn revealing_columns<'c>(
+    catalog: &'c Catalog,
+    masks: &ColumnMasks,
+    table: &'c Relation,
+    statement: ProbingStatement,
+) -> Vec<&'c Column> {
+    if !statement.updates_unknown_rows {
+        let ordered = indexes_ordered_by_masks(catalog, masks, table);
+        return ordered.into_iter().map(|(_, column)| column).collect();
     }
-    masked_keys
+
+    let indexed = &catalog.implicit_code().indexed_columns;
+    let mut columns = columns_with_masked_values(catalog, masks, table);
+    columns.retain(|column| indexed.binary_search(&(table.oid, column.number)).is_ok());
+    columns
 }
 
 /// Returns true if a write could be used to compare a chosen value with the real values of a masked
@@ -54,6 +86,10 @@ pub fn indexes_ordered_by_masks<'c>(
 /// An index on a masked column (see [`indexes_ordered_by_masks`]) sorts rows by their real values.
 /// If a client stores a value in that column, the position of its row shows which other values are
 /// smaller. So can its position in a materialized view.
+///
+/// Any index also gets an entry only for an updated row whose value has changed. The entries outlast a rollback, and
+/// `EXPLAIN ANALYZE` or the `ctid` of later rows can count them. The guess budget limits that only if the number of
+/// rows is known in advance, because a statement that fails reports none.
 #[must_use]
 pub fn probes_index_order(
     catalog: &Catalog,
@@ -69,8 +105,11 @@ pub fn probes_index_order(
     if !stores_values || masks.is_empty() {
         return false;
     }
+    let updates_rows = has_any_kind(&[K::Update, K::Merge]) || facts.rows.upserts;
+    let updates_unknown_rows = updates_rows && !facts.are_writes_bounded();
     let has_ordering_index = !catalog.implicit_code().ordering_indexes.is_empty();
-    if !has_ordering_index && materialized_views(catalog).next().is_none() {
+    if !updates_unknown_rows && !has_ordering_index && materialized_views(catalog).next().is_none()
+    {
         return false;
     }
 
@@ -85,14 +124,12 @@ pub fn probes_index_order(
             writes.extend(writes_of_all_triggers(write.oid, catalog, names));
         }
     }
-    let updates_rows = has_any_kind(&[K::Update, K::Merge]) || facts.rows.upserts;
     if updates_rows {
         add_cascaded_updates(catalog, &mut writes);
     }
 
-    writes
-        .iter()
-        .any(|write| write_probes_order(write, catalog, names, masks, assigns_masked_column))
+    let statement = ProbingStatement { assigns_masked_column, updates_unknown_rows };
+    writes.iter().any(|write| write_probes_order(write, catalog, names, masks, statement))
 }
 
 /// Returns true if `write` stores a value in a masked column by which an index or a materialized
@@ -104,7 +141,7 @@ fn write_probes_order(
     catalog: &Catalog,
     names: &NameContext,
     masks: &ColumnMasks,
-    statement_assigns_masked_column: bool,
+    statement: ProbingStatement,
 ) -> bool {
     let Some(target) = catalog.relation_by_oid(write.oid) else { return false };
     let excludes_children = false;
@@ -113,12 +150,12 @@ fn write_probes_order(
             return true;
         }
 
-        for (_, column) in indexes_ordered_by_masks(catalog, masks, table) {
+        for column in revealing_columns(catalog, masks, table, statement) {
             if is_determined_by_write(catalog, table, column, write) {
                 return true;
             }
             // A trigger may also fill the indexed column from the assigned one.
-            if statement_assigns_masked_column && is_named_by_trigger(catalog, table, column) {
+            if statement.assigns_masked_column && is_named_by_trigger(catalog, table, column) {
                 return true;
             }
         }

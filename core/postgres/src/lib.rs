@@ -506,8 +506,14 @@ impl Analysis {
         explains && !self.facts.executes.is_empty() && !masks.is_empty()
     }
 
-    /// Returns the number of values that the query string could probe through a constraint: the
-    /// rows that it lists or selects by key.
+    /// Returns the number of rows that the query string lists or selects by key, and at least 1. If it fails, each of
+    /// them may have tested a guess.
+    #[must_use]
+    pub fn guessed_row_count(&self) -> u32 {
+        self.proposed.rows.unwrap_or(0).saturating_add(self.proposed.keyed_rows).max(1)
+    }
+
+    /// Returns the number of values that the query string could probe through a constraint.
     ///
     /// Returns `None` if the number is unknown, or if the statement reveals more than whether each
     /// value exists.
@@ -521,7 +527,7 @@ impl Analysis {
         if silent || unbounded {
             return None;
         }
-        self.proposed.rows.map(|rows| rows.max(1))
+        self.proposed.rows.map(|_| self.guessed_row_count())
     }
 
     /// Returns a reason for each function that reads masked columns. Policy may permit such a

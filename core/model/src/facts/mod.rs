@@ -292,7 +292,8 @@ pub struct RowsUse {
     pub upserts: bool,
     /// True if the changed rows cannot be counted before they commit, or cannot be rolled back (E11).
     pub is_unmeasurable: bool,
-    /// True if a write stores a value in a masked column by which an index orders rows (E3).
+    /// True if a write stores a value in a masked column by which an index orders rows, or updates an indexed masked
+    /// column in an unknown number of rows (E3).
     pub probes_index_order: bool,
     /// True if a statement sets a property of its transaction, which no query may precede.
     pub sets_isolation: bool,

@@ -4,6 +4,7 @@ use pg_query::protobuf as pb;
 use writ_model::facts::WriteExtent;
 use writ_model::{Catalog, ColumnMasks, Relation};
 
+use crate::analyzer::ClauseContext;
 use crate::mask_sql::mask;
 
 /// The writes that the analyser has found, and what is proven about their extent.
@@ -40,22 +41,32 @@ impl WriteExtents {
     }
 }
 
-/// The rows that the INSERTs of a query string propose.
+/// The rows that the INSERTs of a query string propose, and those that its other writes select by key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ProposedRows {
     /// The number of rows, or `None` if it is unknown.
     pub(crate) rows: Option<u32>,
+    /// The number of existing rows that its other writes select by key.
+    pub(crate) keyed_rows: u32,
     /// Each ON CONFLICT.
     conflicts: Vec<ConflictClause>,
 }
 
 impl Default for ProposedRows {
     fn default() -> Self {
-        Self { rows: Some(0), conflicts: Vec::new() }
+        Self { rows: Some(0), keyed_rows: 0, conflicts: Vec::new() }
     }
 }
 
 impl ProposedRows {
+    /// Adds the rows that a write selects by key, if it does so and is not only planned.
+    pub(crate) fn add_keyed_rows(&mut self, rows: Option<usize>, clause: &ClauseContext) {
+        if !clause.is_plan_only {
+            let rows = u32::try_from(rows.unwrap_or(0)).unwrap_or(u32::MAX);
+            self.keyed_rows = self.keyed_rows.saturating_add(rows);
+        }
+    }
+
     pub(crate) fn record_conflict_clause(
         &mut self,
         clause: &pb::OnConflictClause,

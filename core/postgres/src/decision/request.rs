@@ -421,7 +421,7 @@ impl DecisionRequest<'_> {
         DecisionOutcome {
             // A constraint violation can confirm a guess of a masked value.
             may_leak_via_constraint: !analysis.probed_constraints(catalog, masks).is_empty(),
-            guess_count: analysis.probed_value_count(catalog, masks).unwrap_or(1),
+            guess_count: analysis.guessed_row_count(),
             leaks_after_commit: analysis.leaks_masked_keys(catalog, masks),
             facts,
             decision,

@@ -31,8 +31,8 @@ impl FactCollector {
         clause: &ClauseContext,
     ) {
         let target = WriteTarget { alias: &entry.alias, relation: found };
-        let few = is_temporary || resolver.selects_few_rows(condition, found, entry);
-        let extent = if few {
+        let keyed_rows = resolver.count_keyed_rows(condition, found, entry);
+        let extent = if is_temporary || keyed_rows.is_some() {
             WriteExtent::Bounded
         } else if condition.is_some_and(|c| tautologies::can_exclude_rows(c, target))
             || found.is_some_and(|it| statistics_show_one_row(resolver.catalog, it))
@@ -42,6 +42,7 @@ impl FactCollector {
             WriteExtent::Everything
         };
         self.record_extent(extent, clause);
+        self.proposed.add_keyed_rows(keyed_rows, clause);
     }
 
     /// Records how many existing rows a MERGE can change (its extent): none or a few that a key
@@ -84,8 +85,9 @@ impl FactCollector {
         }
 
         // A join on the key bounds the write, unless a clause also changes unmatched rows.
-        let changes_few_rows =
-            changes_only_matches && resolver.selects_few_rows(join_condition, table, entry);
+        let keyed_rows = resolver.count_keyed_rows(join_condition, table, entry);
+        self.proposed.add_keyed_rows(keyed_rows, clause);
+        let changes_few_rows = changes_only_matches && keyed_rows.is_some();
         let extent = if !changes_rows || changes_few_rows || is_temporary {
             WriteExtent::Bounded
         } else if are_all_changes_filtered {
@@ -224,15 +226,14 @@ impl NameResolver<'_> {
         (few && one_each && rows.iter().all(|row| is_one(row, None))).then_some(rows.len())
     }
 
-    /// Returns true if a condition selects few rows.
-    fn selects_few_rows(
+    /// Returns the highest number of rows that a condition can select, if that number is small.
+    fn count_keyed_rows(
         &self,
         condition: Option<&Node>,
         found: Option<&Relation>,
         entry: &RangeEntry,
-    ) -> bool {
-        let (Some(condition), Some(relation)) = (condition, found) else { return false };
-        BoundedWriteCheck { catalog: self.catalog, entry, relation }.matches_few_rows(condition)
+    ) -> Option<usize> {
+        BoundedWriteCheck { catalog: self.catalog, entry, relation: found? }.count_rows(condition?)
     }
 }
 
@@ -259,25 +260,31 @@ enum ColumnRestriction {
 }
 
 impl BoundedWriteCheck<'_> {
-    fn matches_few_rows(&self, condition: &Node) -> bool {
+    fn count_rows(&self, condition: &Node) -> Option<usize> {
         let pinned: Vec<ColumnRestriction> = conjuncts(condition)
             .into_iter()
             .filter_map(|part| self.conjunct_restriction(part))
             .collect();
-        let oid = self.relation.oid;
+
         // Neither the primary key nor `ctid` is unique across inheritance children.
-        let alone = self.catalog.child_relation_oids(oid).is_empty();
-        let placed = |p: &ColumnRestriction| matches!(p, ColumnRestriction::Place(rows) if *rows <= BOUNDED_WRITE_ROWS_MAX);
-        if alone && pinned.iter().any(placed) {
-            return true;
+        let oid = self.relation.oid;
+        let is_alone = self.catalog.child_relation_oids(oid).is_empty();
+        let is_key_unique = is_alone || self.relation.kind == RelationKind::PartitionedTable;
+
+        let mut bounds = Vec::new();
+        for restriction in &pinned {
+            if let ColumnRestriction::Place(rows) = restriction
+                && is_alone
+            {
+                bounds.push(*rows);
+            }
         }
-        let is_key = |key: &RelationConstraint| {
-            key.kind == RelationConstraintKind::Primary && key.relation == oid
-        };
-        (alone || self.relation.kind == RelationKind::PartitionedTable)
-            && self.catalog.constraints(oid).filter(|key| is_key(key)).any(|key| {
-                max_matching_rows(key, &pinned).is_some_and(|rows| rows <= BOUNDED_WRITE_ROWS_MAX)
-            })
+        for key in self.catalog.constraints(oid) {
+            if is_key_unique && key.kind == RelationConstraintKind::Primary && key.relation == oid {
+                bounds.extend(max_matching_rows(key, &pinned));
+            }
+        }
+        bounds.into_iter().min().filter(|rows| *rows <= BOUNDED_WRITE_ROWS_MAX)
     }
 
     /// Returns the column that one conjunct of a condition restricts.

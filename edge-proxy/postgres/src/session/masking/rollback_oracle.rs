@@ -161,8 +161,9 @@ impl UncommittedGuesses {
         self.has_rolled_back = true;
     }
 
-    /// Accounts for a change that the edge rolls back for exceeding its row limit. The client
-    /// learns nothing about individual rows, so they count as one.
+    /// Accounts for a change that the edge rolls back for exceeding its row limit. It costs as much
+    /// as a failed one. Only an index keeps a trace of each row, and a write of many rows to an indexed masked column
+    /// needs an approval.
     pub(crate) fn on_row_limit_exceeded(&mut self, replies: &ReplyTracker) {
         let last = std::mem::take(&mut self.last_bits);
         self.pending_bits = self.pending_bits.saturating_sub(last);

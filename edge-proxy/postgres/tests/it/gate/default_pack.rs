@@ -413,6 +413,7 @@ fn execute_inherits_the_charges_of_its_prepared_statement() {
     for (text, expected) in [
         ("INSERT INTO customers VALUES (7, 'x'), (8, 'y')", (1, 2, true)),
         ("DELETE FROM customers WHERE id = 1", (0, 1, true)),
+        ("UPDATE customers SET ssn = 'x' WHERE ctid IN ('(0,1)', '(0,2)', '(0,3)')", (1, 3, true)),
     ] {
         assert_eq!(counts(&gate.decide(text.as_bytes(), NOW)), expected, "{text}");
         let outer = gate.decide(b"EXECUTE p", NOW);
