@@ -10,6 +10,7 @@ use crate::{Catalog, ColumnRef, StatementFacts, StatementKind};
 pub const KEY_VALUE_BYTES_MAX: usize = 200;
 /// The words after which a condition starts.
 const CONDITION_STARTS: [&str; 5] = ["where", "on", "and", "or", "("];
+const COMPARISON_OPERATORS: [&str; 7] = ["=", "<", ">", "<=", ">=", "<>", "!="];
 
 /// The role of a token in a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +94,8 @@ impl HarmlessKeys {
         (!keys.is_empty()).then_some(Self(keys))
     }
 
-    /// Finds the values in the conditions `key = value`, `value = key`, `key = ANY (value)` and `key IN (values)`.
+    /// Finds the values in the conditions `key = value`, `value = key`, `key = ANY (value)`, `key IN (values)` and
+    /// `key BETWEEN value AND value`. Any comparison operator can take the place of `=`.
     #[must_use]
     pub fn find_values(&self, tokens: &[SqlToken<'_>]) -> KeyValues {
         let tokens = TokenList(tokens);
@@ -170,13 +172,25 @@ impl TokenList<'_, '_> {
         CONDITION_STARTS.iter().any(|word| self.is(at.wrapping_sub(1), word))
     }
 
+    /// Returns the position after the comparison operator that starts at `at`. An engine may split it into two tokens.
+    fn end_of_operator(self, at: usize) -> Option<usize> {
+        let is_part = |token: &&SqlToken<'_>| {
+            token.role == TokenRole::Other && token.text.chars().all(|it| "<>=!".contains(it))
+        };
+        let parts: Vec<&str> =
+            self.0.get(at..)?.iter().take_while(is_part).map(|it| it.text).collect();
+        COMPARISON_OPERATORS.contains(&parts.concat().as_str()).then_some(at + parts.len())
+    }
+
     /// Returns the position of the value in `value = column`, if that is a whole condition.
     fn value_compared_from_left(self, column_at: usize) -> Option<usize> {
         let mut name_at = column_at;
         while name_at >= 2 && self.is(name_at - 1, ".") {
             name_at -= 2;
         }
-        let value_at = name_at.checked_sub(2)?;
+        let mut operator_starts = name_at.saturating_sub(2)..name_at;
+        let operator_at = operator_starts.find(|at| self.end_of_operator(*at) == Some(name_at))?;
+        let value_at = operator_at.checked_sub(1)?;
 
         // The AND of a BETWEEN starts no condition.
         let has_between = (0..value_at).any(|at| self.is(at, "between"));
@@ -185,25 +199,32 @@ impl TokenList<'_, '_> {
             || [")", ";", "and", "or", "order", "limit"]
                 .iter()
                 .any(|it| self.is(column_at + 1, it));
-        (is_start && self.is(name_at - 1, "=") && is_end).then_some(value_at)
+        (is_start && is_end).then_some(value_at)
     }
 
     /// Returns the positions of the values with which the column at `column_at` is compared.
     fn compared_values(self, column_at: usize) -> Vec<usize> {
-        let operator_at = column_at + 1;
-        let mut at = match (self.is(operator_at, "="), self.is(operator_at + 1, "any")) {
-            (true, true) => operator_at + 3,
-            (true, false) => {
-                return Vec::from_iter(self.end_of_value(operator_at + 1).map(|_| operator_at + 1));
-            }
-            (false, _) if self.is(operator_at, "in") => operator_at + 2,
-            (false, _) => return Vec::new(),
-        };
+        let operator_at = column_at + 1 + usize::from(self.is(column_at + 1, "not"));
+        if self.is(operator_at, "in") {
+            return self.listed_values(operator_at + 2, ",");
+        }
+        if self.is(operator_at, "between") {
+            return self.listed_values(operator_at + 1, "and").into_iter().take(2).collect();
+        }
 
+        let Some(value_at) = self.end_of_operator(operator_at) else { return Vec::new() };
+        if self.is(value_at, "any") {
+            return self.listed_values(value_at + 2, ",");
+        }
+        Vec::from_iter(self.end_of_value(value_at).map(|_| value_at))
+    }
+
+    /// Returns the positions of the values that follow each other from `at` on, with `separator` between them.
+    fn listed_values(self, mut at: usize, separator: &str) -> Vec<usize> {
         let mut positions = Vec::new();
         while let Some(end) = self.end_of_value(at) {
             positions.push(at);
-            if !self.is(end, ",") {
+            if !self.is(end, separator) {
                 break;
             }
             at = end + 1;
@@ -259,7 +280,13 @@ mod tests {
             ("SELECT ssn FROM t WHERE 1 = t . id OR ssn - 2 = id OR 3 = id + ssn", "1"),
             ("SELECT ssn FROM t WHERE ssn BETWEEN 1 AND 2 = id", ""),
             ("UPDATE t SET ssn = $1 WHERE id = $1", ""),
-            ("SELECT ssn FROM t WHERE ssn - id = 1 OR id = 2 - ssn OR id > 3", ""),
+            ("SELECT ssn FROM t WHERE ssn - id = 1 OR id = 2 - ssn OR id < < 3", ""),
+            (
+                "SELECT ssn FROM t WHERE id > 1 AND id < = 2 AND 3 <> id AND 4 > = id AND ssn > 5",
+                "1 2 3 4",
+            ),
+            ("SELECT ssn FROM t WHERE id BETWEEN 1 AND $1 AND 2 AND id NOT IN ( 3 )", "1 3 $1"),
+            ("SELECT ssn FROM t WHERE id BETWEEN ssn AND 1 OR id NOT BETWEEN 2 AND 3 - ssn", "2"),
             (
                 "SELECT 1 FROM t JOIN u ON ( t . id = u . t ) WHERE t . id IN ( SELECT t FROM v WHERE id = 5 )",
                 "5",
