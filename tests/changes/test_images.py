@@ -181,6 +181,17 @@ def test_images_are_erased_on_request_by_age_and_by_size(dev):
     assert left.split() == [f"{large}|erased", f"{new}|"]
 
 
+def test_the_edge_deletes_expired_images_by_itself(dev):
+    old = change(dev, "UPDATE products SET stock = 5 WHERE id = 28")
+    new = change(dev, "UPDATE products SET stock = 5 WHERE id = 29")
+    dev.direct(f"UPDATE writ.images SET at = at - interval '8 days' WHERE change = {old}")
+
+    # An edge expires images when it starts, and then every five minutes.
+    dev.kill("EDGE")
+    dev.bring_back("edge")
+    until("the expiry", lambda: dev.direct(f"SELECT change FROM writ.images WHERE change IN ({old}, {new})") == new)
+
+
 def test_only_an_administrator_removes_the_images_and_nothing_stays(dev):
     assert dev.writ("changes", "disable", "shop", token="DBA1", check=False).returncode == 1
     dev.writ("changes", "disable", "shop", token="ADMIN")

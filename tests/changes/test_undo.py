@@ -111,6 +111,20 @@ def test_a_row_that_was_changed_since_is_named_and_nothing_is_undone(dev):
     assert rows_of(dev, "products") == now
 
 
+def test_a_row_that_changes_while_the_undo_waits_for_it_is_named(dev):
+    number = change(dev, "UPDATE products SET stock = 77 WHERE id IN (31, 32)")
+    writer, cursor = dev.connect("DIRECT", autocommit=False)
+    cursor.execute("UPDATE products SET title = 'Newer' WHERE id = 32")
+    waiting = Undo(dev, number).approve()
+    until("the undo to wait", lambda: dev.as_superuser("SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'") == "1", interval=0.1)
+    writer.commit()
+    writer.close()
+
+    status, output = waiting.end()
+    assert status == 1 and "were changed since (1 in all): id=32" in output, output
+    assert dev.direct("SELECT DISTINCT stock FROM products WHERE id IN (31, 32)") == "77"
+
+
 def test_an_undo_does_not_confirm_a_guess_of_a_masked_value(dev):
     outputs = []
     for key, guess in (21, dev.direct("SELECT phone FROM customers WHERE id = 21")), (22, "wrong"):

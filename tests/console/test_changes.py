@@ -3,7 +3,7 @@
 import pytest
 
 from agents.delegation import Delegation
-from changes.helpers import rows_of
+from changes.helpers import change, rows_of
 from testkit.dev import SSN, until
 
 from .browsing import query_result, shows
@@ -59,3 +59,14 @@ def test_a_person_stops_an_agent_and_undoes_its_changes(dev, sign_in):
     dba.get_by_role("button", name="Approve").click()
     assert "change" in query_result(dana)
     assert rows_of(dev, *TABLES) == before
+
+
+def test_a_refused_undo_names_the_rows_by_their_keys(dev, sign_in):
+    number = change(dev, "UPDATE products SET stock = 77 WHERE id IN (11, 12)")
+    dev.direct("UPDATE products SET title = 'Newer' WHERE id = 12")
+
+    dana = sign_in("DEVELOPER", f"/changes?changes={number}")
+    dana.get_by_role("button", name="Request an undo").click()
+    [request] = until("the request", dev.pending, interval=0.2)
+    dev.writ("approvals", "approve", request["id"], token="DBA1")
+    shows(dana, "were changed since (1 in all): id=12")

@@ -65,6 +65,8 @@ pub(crate) struct RunState {
 pub(crate) struct QueryRun {
     pub(crate) id: String,
     pub(crate) database: DatabaseRef,
+    /// The address of the browser that started it.
+    pub(crate) address: SocketAddr,
     pub(crate) statement: v1::QueryStatement,
     /// The approval under which the SQL runs as a script.
     pub(crate) script: Option<String>,
@@ -323,6 +325,7 @@ fn start_work(
     history.add(QueryRun {
         id: run_id.clone(),
         database,
+        address,
         statement,
         script,
         started_at: user.now(),

@@ -1,9 +1,7 @@
 //! `writ undo`: requests the reversal of changes, and waits until it has run or was refused.
 
-use std::collections::BTreeMap;
-
 use serde_json::json;
-use writ_model::row_images::{Change, ChangeFilter, RowImageCall, UndoPlan, join_numbers};
+use writ_model::row_images::{Change, ChangeFilter, RowImageCall, UndoConflict, UndoPlan};
 use writ_node::peer::PeerRole;
 
 use super::reader::{ChangeReader, field};
@@ -12,10 +10,6 @@ use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{print_note, print_result};
 use crate::pg_client;
 use crate::settings::ClientSettings;
-
-/// The words in the database's refusal that precede a table's name, and those that follow it.
-const CONFLICT_START: &str = "nothing was undone: rows of ";
-const CONFLICT_END: &str = " were changed since";
 
 pub(crate) async fn run(settings: &ClientSettings, args: &UndoArgs) -> Result<CommandOutcome> {
     let filter = args.selection.to_filter();
@@ -31,15 +25,14 @@ pub(crate) async fn run(settings: &ClientSettings, args: &UndoArgs) -> Result<Co
     print_plan(&changes, &plan);
 
     let client = pg_client::connect_and_print_notices(&reader.target, PeerRole::Edge).await?;
-    let rows =
-        match pg_client::query_rows(&client, &RowImageCall::Undo(plan.clone()).to_sql()).await {
-            Ok(rows) => rows,
-            Err(failure) => {
-                return Err(name_conflicts(&reader, &changes, &failure.to_string())
-                    .await
-                    .unwrap_or(failure));
-            }
-        };
+    let outcome = pg_client::query_rows(&client, &RowImageCall::Undo(plan.clone()).to_sql()).await;
+    let rows = match outcome {
+        Ok(rows) => rows,
+        Err(failure) => {
+            let named = name_conflicts(&reader, &changes, &failure.to_string()).await;
+            return Err(named.map_or(failure, Failure::other));
+        }
+    };
 
     let number = rows.first().and_then(|row| field(row, "change")?.parse::<i64>().ok());
     let number = number.ok_or_else(|| Failure::other("the edge did not report the undo"))?;
@@ -83,41 +76,13 @@ fn print_plan(changes: &[Change], plan: &UndoPlan) {
     }
 }
 
-/// Replaces the positions in a refusal with the rows' keys, as far as the principal sees them. The database knows no masks,
-/// so it names each row as `change:position`.
+/// Returns a refusal with the keys of its rows, as far as the principal sees them.
 async fn name_conflicts(
     reader: &ChangeReader,
     changes: &[Change],
     refusal: &str,
-) -> Option<Failure> {
-    let (name, rest) = refusal.strip_prefix(CONFLICT_START)?.split_once(CONFLICT_END)?;
-    let (count, positions) = rest.split_once(": ")?;
-    let table =
-        changes.iter().flat_map(|change| &change.tables).find(|table| table.name == name)?;
-
-    let mut numbers_by_change: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
-    for (change, number) in positions.split(' ').filter_map(|it| it.split_once(':')) {
-        numbers_by_change.entry(change.parse().ok()?).or_default().push(number.parse().ok()?);
-    }
-
-    let mut keys = Vec::new();
-    for (change, numbers) in numbers_by_change {
-        let table_name = Some(name.to_owned());
-        let filter = ChangeFilter {
-            changes: vec![change],
-            table: table_name,
-            numbers,
-            ..ChangeFilter::default()
-        };
-        keys.extend(
-            reader.rows(filter).await.ok()?.iter().map(|row| row.describe_key(&table.key_columns)),
-        );
-    }
-
-    let selected = join_numbers(changes.iter().map(|change| &change.number));
-    Some(Failure::other(format!(
-        "{CONFLICT_START}{name}{CONFLICT_END}{count}: {}\n\
-         Undo the later changes together with {selected}, or correct these rows by hand.",
-        keys.join(", ")
-    )))
+) -> Option<String> {
+    let conflict = UndoConflict::from_refusal(refusal)?;
+    let rows = reader.rows(conflict.to_filter()).await.ok()?;
+    conflict.describe(changes, &rows)
 }

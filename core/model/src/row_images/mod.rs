@@ -3,6 +3,7 @@
 //! A *change* is one transaction whose rows were captured. The edge answers each call itself, as a statement of the caller's
 //! session. It is therefore decided, held and recorded like any other.
 
+mod conflict;
 mod results;
 mod sample;
 
@@ -11,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::DurationMs;
 use serde::{Deserialize, Serialize};
 
+pub use self::conflict::UndoConflict;
 pub use self::results::{Change, ChangedRow, ChangedTable, ResultFields, RowValues, join_numbers};
 pub use self::sample::{ColumnsByTable, Sample, SampleOutcome, SampledTable, UndoOutlook};
 

@@ -11,15 +11,16 @@ use axum::{Extension, Form};
 use maud::{Html, html};
 use serde::Deserialize;
 use writ_model::row_images::{
-    Change, ChangeFilter, ChangedRow, ChangedTable, RowImageCall, UndoPlan, join_numbers,
+    Change, ChangeFilter, ChangedRow, ChangedTable, RowImageCall, UndoConflict, UndoPlan,
+    join_numbers,
 };
 use writ_proto::v1;
 
 use super::{queryable_databases, redirect_to_run, run_fields};
 use crate::database_ref::{DatabaseRef, engine_of};
 use crate::error::{PageError, PageResult};
-use crate::query_runs::{self, PageQueries};
-use crate::user::CurrentUser;
+use crate::query_runs::{self, PageQueries, QueryRun};
+use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Untrusted};
 use crate::view::{self, Page, Tone, badge, chips, input, pluralize, query_url, time};
 
@@ -356,4 +357,26 @@ pub(crate) async fn request_undo(
     let statement = v1::QueryStatement { sql: RowImageCall::Undo(plan).to_sql(), is_export: false };
     let run = query_runs::start_run(&user, &search.nonce, database, address, statement)?;
     Ok(redirect_to_run(&user.console, &run, ""))
+}
+
+/// Returns the `refusal` of an undo with the keys of its rows, as far as the user sees them.
+pub(super) async fn name_conflicts(
+    user: &SignedInUser,
+    run: &QueryRun,
+    refusal: &str,
+) -> Option<String> {
+    UndoPlan::from_sql(&run.statement.sql)?;
+    let conflict = UndoConflict::from_refusal(refusal)?;
+    let reader = PageQueries {
+        console: &user.console,
+        client: user.console_client(),
+        database: &run.database,
+        address: run.address,
+    };
+
+    let filter = conflict.to_filter();
+    let changes =
+        reader.changes(ChangeFilter { numbers: Vec::new(), ..filter.clone() }).await.ok()?;
+    let rows = reader.rows(filter).await.ok()?;
+    conflict.describe(&changes, &rows)
 }

@@ -55,7 +55,11 @@ async fn render_run(user: &SignedInUser, run: &QueryRun) -> Html {
         Some((_, outcome)) if run.script.is_some() => render_script(user, run, outcome),
         Some((_, Err(error))) => {
             let is_cancelled_by_user = run.cancelled.is_cancelled() && state.request.is_none();
-            render_error(error, is_cancelled_by_user)
+            let mut error = error.clone();
+            if let Some(message) = super::changes::name_conflicts(user, run, &error.message).await {
+                error.message = message;
+            }
+            render_error(&error, is_cancelled_by_user)
         }
         Some((ended_at, Ok(result))) => {
             render_success(user, run, result, &state, ended_at - run.started_at)

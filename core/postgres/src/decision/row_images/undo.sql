@@ -169,6 +169,24 @@ SET search_path = pg_catalog, pg_temp AS $$
     ) AS reasons (reason) LIMIT 1
 $$;
 
+-- Names the rows of some tables that were changed since `changes`, or returns NULL. It keeps its caller's search path, which finds the keys' operators.
+CREATE OR REPLACE FUNCTION writ.describe_conflicts(changes bigint[], tables regclass[]) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    named_rows_max CONSTANT int := 10;
+    wanted regclass;
+    conflicts text[];
+BEGIN
+    FOREACH wanted IN ARRAY tables LOOP
+        EXECUTE writ.conflicts_sql(wanted) INTO conflicts USING changes;
+        IF conflicts <> '{}' THEN
+            RETURN (SELECT format('rows of %s.%s were changed since (%s in all): %s', n.nspname, c.relname, cardinality(conflicts),
+                    array_to_string(conflicts[:named_rows_max], ' '))
+                FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = wanted);
+        END IF;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
 -- Reverses the changes of `plan`, and returns the number of this undo, which is a change too. It fails unless they cancel out exactly.
 --
 -- The application's triggers fire as for any other write. They get the session's search path and time zone.
@@ -177,28 +195,19 @@ RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET DateSt
 SET extra_float_digits = 3 SET lc_monetary = 'C' SET array_nulls = on SET xmloption = content SET jit = off
 SET enable_hashjoin = on SET enable_indexscan = on SET enable_sort = on AS $$
 DECLARE
-    named_rows_max CONSTANT int := 10;
     changes bigint[] := ARRAY(SELECT jsonb_array_elements_text(plan->'changes')::bigint);
     refusal text := writ.undo_obstacle(changes, plan);
     uncovered_writes numeric := writ.count_uncovered_writes();
     restored regclass[] := ARRAY(SELECT DISTINCT relation FROM writ.summarize(changes) WHERE NOT is_history);
     written_directly regclass[] := ARRAY(SELECT DISTINCT relation FROM writ.images WHERE change = ANY (changes) AND NOT is_nested);
-    wanted regclass;
-    conflicts text[];
+    with_this_undo bigint[];
     unbalanced regclass[];
     failed_constraint text;
 BEGIN
     PERFORM set_config('search_path', concat_ws(', ', 'pg_catalog', nullif(session_path, '')), true);
-
-    FOREACH wanted IN ARRAY restored LOOP
-        EXIT WHEN refusal IS NOT NULL;
-        EXECUTE writ.conflicts_sql(wanted) INTO conflicts USING changes;
-        IF conflicts <> '{}' THEN
-            SELECT format('rows of %s.%s were changed since (%s in all): %s', n.nspname, c.relname, cardinality(conflicts),
-                array_to_string(conflicts[:named_rows_max], ' '))
-            INTO refusal FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = wanted;
-        END IF;
-    END LOOP;
+    IF refusal IS NULL THEN
+        refusal := writ.describe_conflicts(changes, restored);
+    END IF;
 
     IF refusal IS NULL THEN
         BEGIN
@@ -208,30 +217,32 @@ BEGIN
             END IF;
 
             -- Triggers may not have reversed their own writes, or may have made new ones.
-            changes := changes || txid_current();
-            unbalanced := writ.unbalanced_tables(changes, restored);
+            with_this_undo := changes || txid_current();
+            unbalanced := writ.unbalanced_tables(with_this_undo, restored);
             IF (SELECT bool_and(writ.key_columns(t) IS NOT NULL) FROM unnest(unbalanced) AS t) THEN
-                EXECUTE writ.reversal_sql(unbalanced, false) USING changes;
+                EXECUTE writ.reversal_sql(unbalanced, false) USING with_this_undo;
             END IF;
             SET CONSTRAINTS ALL IMMEDIATE;
+
+            unbalanced := writ.unbalanced_tables(with_this_undo, restored);
+            IF unbalanced <> '{}' THEN
+                refusal := format('it would not restore %s exactly, because of a later write or a trigger', array_to_string(unbalanced, ', '));
+            ELSIF writ.count_uncovered_writes() <> uncovered_writes THEN
+                refusal := 'it would change a table that has no row images';
+            ELSIF EXISTS (SELECT FROM writ.images WHERE change = txid_current() AND marker IN ('too large', 'truncated')) THEN
+                refusal := 'it would change more rows than can be checked';
+            END IF;
+            IF refusal IS NOT NULL THEN
+                RAISE object_not_in_prerequisite_state;
+            END IF;
         EXCEPTION WHEN OTHERS THEN
             -- The server's message could quote a masked value.
             GET STACKED DIAGNOSTICS failed_constraint = CONSTRAINT_NAME;
-            refusal := CASE WHEN SQLSTATE LIKE '23%' AND failed_constraint <> ''
+            -- The reversal is rolled back now. It may have waited for a writer that has committed since the first check.
+            refusal := coalesce(writ.describe_conflicts(changes, restored), refusal, CASE WHEN SQLSTATE LIKE '23%' AND failed_constraint <> ''
                 THEN format('the earlier rows would violate the constraint %I', failed_constraint)
-                ELSE format('a trigger, a lock or a privilege stopped it with SQLSTATE %s', SQLSTATE) END;
+                ELSE format('a trigger, a lock or a privilege stopped it with SQLSTATE %s', SQLSTATE) END);
         END;
-    END IF;
-
-    IF refusal IS NULL THEN
-        unbalanced := writ.unbalanced_tables(changes, restored);
-        IF unbalanced <> '{}' THEN
-            refusal := format('it would not restore %s exactly, because of a later write or a trigger', array_to_string(unbalanced, ', '));
-        ELSIF writ.count_uncovered_writes() <> uncovered_writes THEN
-            refusal := 'it would change a table that has no row images';
-        ELSIF EXISTS (SELECT FROM writ.images WHERE change = txid_current() AND marker IN ('too large', 'truncated')) THEN
-            refusal := 'it would change more rows than can be checked';
-        END IF;
     END IF;
 
     IF refusal IS NOT NULL THEN
