@@ -86,3 +86,23 @@ def test_an_update_of_an_indexed_masked_column_needs_a_key_or_an_approval(dev, n
     assert dev.psql("DEVELOPER", f"UPDATE {table} SET birth_date = '1980-01-01' WHERE id IN (1, 2)") == "UPDATE 2"
     assert dev.psql("DEVELOPER", f"UPDATE {table} SET n = n WHERE n < 3") == "UPDATE 2"
     assert dev.psql("ADMIN", update) == "UPDATE 2"
+
+
+def test_an_update_of_a_masked_foreign_key_is_held_without_a_dry_run(dev):
+    """The server locks the parent of each row whose value changes, and the parent's `xmax` outlasts a rollback."""
+    create(dev, "subscriptions", "CREATE TABLE offers AS SELECT t AS tenant, p AS plan FROM generate_series(1, 9) t, generate_series(1, 2) p",
+           "ALTER TABLE offers ADD PRIMARY KEY (tenant, plan)",
+           "CREATE TABLE subscriptions (tenant int PRIMARY KEY, plan int, FOREIGN KEY (tenant, plan) REFERENCES offers)",
+           "INSERT INTO subscriptions SELECT t, 1 + t % 2 FROM generate_series(1, 9) t")
+    dev.writ("databases", "classify", "shop", "public.subscriptions.plan", "--set", "pii.salary", "--ahead", token="ADMIN")
+    until("the mask", lambda: dev.psql("DEVELOPER", "SELECT plan FROM subscriptions WHERE tenant = 1") != "2")
+    locks = dev.direct("SELECT xmax FROM offers ORDER BY tenant, plan")
+
+    for update in "UPDATE subscriptions SET plan = 2", "UPDATE subscriptions SET plan = 2 WHERE tenant < 9":
+        held = dev.hold(update)
+        assert "pack.hold-index-probes" in held.request["rules"]
+        deny(dev, held)
+    assert dev.direct("SELECT xmax FROM offers ORDER BY tenant, plan") == locks
+
+    dev.direct("BEGIN", update, "ROLLBACK")
+    assert dev.direct("SELECT xmax FROM offers ORDER BY tenant, plan") != locks, "control"

@@ -236,9 +236,10 @@ pub struct ImplicitCode {
     /// Indexes whose order can reveal data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ordering_indexes: Vec<OrderingIndex>,
-    /// The columns that any index uses, also in an expression or a predicate, as the table's OID and the column's number. The list is sorted.
+    /// The columns whose old and new values the server compares in an update, because an index or a foreign key uses them.
+    /// Each is the table's OID and the column's number. The list is sorted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub indexed_columns: Vec<(u32, i16)>,
+    pub compared_columns: Vec<(u32, i16)>,
     /// The pairs of a relation and another one that `CASCADE` drops or changes with it, by OID. The second is 0 for an
     /// object that belongs to no relation, such as a function. The list is sorted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -151,14 +151,14 @@ when { context.opaque.contains("comparison") };
 
 // A query can get rows in the order of such an index without naming the masked column. Somebody who can
 // also write that column finds another row's value by bisection, in about 30 writes.
-// Any index also shows, even after a rollback, which updated rows kept their value. An update of an indexed
-// masked column therefore counts too, unless it selects its rows by primary key.
+// Any index or foreign key also shows, even after a rollback, which updated rows kept their value. An update
+// of such a masked column therefore counts too, unless it selects its rows by primary key.
 
 @id("pack.hold-index-probes")
 @approvers("dba")
 @quorum("1")
 @expires("5m")
-@reason("an index or a materialized view uses a masked column that the statement writes, which can reveal masked values; leave that column out, or wait for a DBA")
+@reason("an index, a foreign key or a materialized view uses a masked column that the statement writes, which can reveal masked values; leave that column out, or wait for a DBA")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.probes_index_order };
 

@@ -26,7 +26,7 @@ pub fn indexes_ordered_by_masks<'c>(
         return Vec::new();
     }
 
-    let masked = columns_with_masked_values(catalog, masks, table);
+    let masked = columns_with_masked_values(table, catalog, masks);
     let mut masked_keys = Vec::new();
     for index in indexes {
         let keys = masked.iter().filter(|column| index.columns.contains(&column.number));
@@ -37,9 +37,9 @@ pub fn indexes_ordered_by_masks<'c>(
 
 /// Returns the masked columns of a table, and those that are generated from one.
 fn columns_with_masked_values<'c>(
+    table: &'c Relation,
     catalog: &'c Catalog,
     masks: &ColumnMasks,
-    table: &'c Relation,
 ) -> Vec<&'c Column> {
     // A column that is masked only until it is classified does not count.
     let excludes_children = false;
@@ -62,22 +62,24 @@ struct ProbingStatement {
     updates_unknown_rows: bool,
 }
 
-/// Returns the masked columns of a table whose indexes would reveal something after the statement writes them.
-fn revealing_columns<'c>(
-    catalog: &'c Catalog,
-    masks: &ColumnMasks,
-    table: &'c Relation,
-    statement: ProbingStatement,
-) -> Vec<&'c Column> {
-    if !statement.updates_unknown_rows {
-        let ordered = indexes_ordered_by_masks(catalog, masks, table);
-        return ordered.into_iter().map(|(_, column)| column).collect();
-    }
+impl ProbingStatement {
+    /// Returns the masked columns of a table whose indexes would reveal something after the statement writes them.
+    fn revealing_columns<'c>(
+        self,
+        catalog: &'c Catalog,
+        masks: &ColumnMasks,
+        table: &'c Relation,
+    ) -> Vec<&'c Column> {
+        if !self.updates_unknown_rows {
+            let ordered = indexes_ordered_by_masks(catalog, masks, table);
+            return ordered.into_iter().map(|(_, column)| column).collect();
+        }
 
-    let indexed = &catalog.implicit_code().indexed_columns;
-    let mut columns = columns_with_masked_values(catalog, masks, table);
-    columns.retain(|column| indexed.binary_search(&(table.oid, column.number)).is_ok());
-    columns
+        let compared = &catalog.implicit_code().compared_columns;
+        let mut columns = columns_with_masked_values(table, catalog, masks);
+        columns.retain(|column| compared.binary_search(&(table.oid, column.number)).is_ok());
+        columns
+    }
 }
 
 /// Returns true if a write could be used to compare a chosen value with the real values of a masked
@@ -88,7 +90,7 @@ fn revealing_columns<'c>(
 /// smaller. So can its position in a materialized view.
 ///
 /// Any index also gets an entry only for an updated row whose value has changed. The entries outlast a rollback, and
-/// `EXPLAIN ANALYZE` or the `ctid` of later rows can count them. The guess budget limits that only if the number of
+/// `EXPLAIN ANALYZE` or the `ctid` of later rows can count them. A foreign key locks a parent row in the same case. The guess budget limits that only if the number of
 /// rows is known in advance, because a statement that fails reports none.
 #[must_use]
 pub fn probes_index_order(
@@ -150,7 +152,7 @@ fn write_probes_order(
             return true;
         }
 
-        for column in revealing_columns(catalog, masks, table, statement) {
+        for column in statement.revealing_columns(catalog, masks, table) {
             if is_determined_by_write(catalog, table, column, write) {
                 return true;
             }

@@ -1,7 +1,8 @@
 //! Recognizes the writes to masked columns that may have a dry run (E3).
 //!
 //! A rolled-back write can leave traces of whether each new value equaled the old one. An index has
-//! them for each row, because an unchanged value gets no new entry. Without an index, an UPDATE that
+//! them for each row, because an unchanged value gets no new entry. A foreign key locks the parent of each changed
+//! value. Without an index or a constraint, an UPDATE that
 //! gives every row the same value can tell only whether it fails.
 
 use pg_query::{Node, NodeEnum};
@@ -45,19 +46,21 @@ pub fn check_single_guess(
     let assigned = table.columns.iter().filter(|it| write.columns.contains(&it.name));
     let guessed = assigned.filter(|it| masked.contains_key(&it.name)).map(|it| it.number);
     Some(DryRunObstacle {
-        query: indexes_using_sql(table.oid, guessed),
-        reason: "it changes an indexed column that is masked for the requester",
+        query: dependents_sql(table.oid, guessed),
+        reason: "it changes a column that is masked for the requester, and that an index or a constraint uses",
     })
 }
 
-/// Returns a query for the indexes of a table that use one of `columns`, a generated column or the whole row.
-fn indexes_using_sql(table: u32, columns: impl Iterator<Item = i16>) -> String {
+/// Returns a query for the indexes and the constraints of a table that use one of `columns`, a generated column or the whole row.
+fn dependents_sql(table: u32, columns: impl Iterator<Item = i16>) -> String {
     let numbers: Vec<String> = columns.map(|number| number.to_string()).collect();
     let numbers = numbers.join(",");
     format!(
         "SELECT FROM pg_index JOIN pg_attribute ON attrelid = indrelid \
          WHERE indrelid = {table} AND (attnum = ANY ('{{{numbers}}}') OR attgenerated <> '') \
-         AND (attnum = ANY (indkey) OR concat(indexprs, indpred) ~ (':varattno (0|' || attnum || ') '))"
+         AND (attnum = ANY (indkey) OR concat(indexprs, indpred) ~ (':varattno (0|' || attnum || ') ')) \
+         UNION ALL SELECT FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey) \
+         WHERE conrelid = {table} AND contype IN ('c', 'f') AND (attnum = ANY ('{{{numbers}}}') OR attgenerated <> '')"
     )
 }
 

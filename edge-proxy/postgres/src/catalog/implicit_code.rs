@@ -29,7 +29,7 @@ pub(super) struct ImplicitCodeJson {
     dependencies: Vec<(u32, i16, u32, i16)>,
     keys: Vec<KeyRow>,
     ordering_indexes: Vec<(u32, String, Vec<i16>)>,
-    indexed_columns: Vec<(u32, i16)>,
+    compared_columns: Vec<(u32, i16)>,
     #[serde(default)]
     dependents: Vec<(u32, u32)>,
     versions: VersionsJson,
@@ -121,7 +121,7 @@ impl ImplicitCodeJson {
             dependencies,
             keys: self.keys.into_iter().map(constraint_from_row).collect::<Result<_, _>>()?,
             ordering_indexes,
-            indexed_columns: self.indexed_columns,
+            compared_columns: self.compared_columns,
             dependents: self.dependents,
             versions: versions_from_json(self.versions),
             view_inputs: self.view_inputs,

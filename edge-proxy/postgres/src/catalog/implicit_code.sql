@@ -262,11 +262,11 @@
         AND i.indrelid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid
         AND c.relpersistence OPERATOR(pg_catalog.<>) 't'::pg_catalog."char"
         AND c.relnamespace OPERATOR(pg_catalog.<>) 99::pg_catalog.oid),
-    'indexed_columns', (
+    'compared_columns', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(s.indrelid::pg_catalog.int8, s.attnum) ORDER BY s.indrelid, s.attnum),
         '[]'::pg_catalog.json)
       FROM (
-        SELECT DISTINCT i.indrelid, a.attnum
+        SELECT i.indrelid, a.attnum
         FROM pg_catalog.pg_index AS i
         JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) i.indexrelid
         JOIN pg_catalog.pg_attribute AS a ON a.attrelid OPERATOR(pg_catalog.=) i.indrelid AND a.attnum OPERATOR(pg_catalog.>) 0::pg_catalog.int2
@@ -277,6 +277,9 @@
           AND (a.attnum OPERATOR(pg_catalog.=) ANY (i.indkey::pg_catalog.int2[])
             OR pg_catalog.concat(i.indexprs, i.indpred) OPERATOR(pg_catalog.~~) '%:varattno 0 %'
             OR pg_catalog.concat(i.indexprs, i.indpred) OPERATOR(pg_catalog.~~) pg_catalog.concat('%:varattno ', a.attnum, ' %'))
+        UNION
+        SELECT k.conrelid, pg_catalog.unnest(k.conkey) FROM pg_catalog.pg_constraint AS k
+        WHERE k.contype OPERATOR(pg_catalog.=) 'f'::pg_catalog."char"
       ) AS s),
     'keys', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
