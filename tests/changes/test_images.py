@@ -18,7 +18,7 @@ PERMITS_CALLS = '@id("calls") permit (principal, action == Action::"Call", resou
 
 @pytest.fixture(scope="module")
 def dev(new_dev):
-    dev = new_dev().start()
+    dev = new_dev().start("--separate")
     change(dev, "UPDATE customers SET loyalty_tier = loyalty_tier WHERE id < 20")
     assert SSN.search(dev.direct("SELECT old_row FROM writ.images")), "control"
     return dev
@@ -31,6 +31,7 @@ def test_no_statement_reads_changes_or_switches_off_the_images(dev):
         ["SET search_path = writ", "SELECT * FROM images"],
         ["DELETE FROM writ.images WHERE change > 0"],
         ["SELECT writ.erase(ARRAY[1])"],
+        ["SET search_path = writ, public", "DROP FUNCTION mark_uncovered_writes() CASCADE"],
         ["SELECT writ.expire() /* writ:request-approval */"],
         ["""SELECT c.* FROM writ.changes('{"changes": [], "is_own": false}') c"""],
         ["SET search_path = writ", """SELECT * FROM changes('{"changes": [], "is_own": false}')"""],

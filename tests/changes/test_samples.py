@@ -63,7 +63,7 @@ def test_a_dry_run_makes_one_guess_of_a_masked_column_and_is_charged_for_it(dev)
 
     for index in "(ssn)", "(lower(ssn))", "(id) WHERE ssn > ''":
         dev.direct(f"CREATE INDEX guessed ON racks {index}")
-        assert "an indexed column that is masked" in deny(dev, dev.hold("UPDATE racks SET ssn = '1'"))
+        assert "that an index or a constraint uses" in deny(dev, dev.hold("UPDATE racks SET ssn = '1'"))
         dev.direct("DROP INDEX guessed")
 
     dev.apply_policy('@id("few") @bits_per_hour("7") permit (principal == User::"dana", action == Action::"Connect", resource);')
@@ -77,8 +77,7 @@ def test_a_sample_has_cascades_and_follows_read_rules(dev):
     held = dev.hold("DELETE FROM racks")
 
     assert "- id=1  rack=1, size=101" in sample(dev, held, "DEVELOPER"), "control"
-    shown = sample(dev, held)
-    assert f"- id=1  color={CANARY}" in shown and "size=" not in shown and "public.slots are not shown" in shown, shown
+    assert "reads data of public.slots that is masked or closed for you" in sample(dev, held), "the cascade reads its key"
     deny(dev, held)
 
     held = dev.hold("UPDATE racks SET color = (SELECT size::text FROM slots WHERE slots.id = racks.id)")
@@ -153,6 +152,24 @@ def test_a_sample_is_erased_on_request_and_expires(dev):
     dev.writ("changes", "erase", "shop", "--table", "slots", "--row", "id=1", token="ADMIN", check=False)
     assert "has expired" in sample(dev, held)
     deny(dev, held)
+
+
+def test_no_sample_shows_the_rows_that_a_masked_foreign_key_selects(dev):
+    create(dev, "cases", """CREATE TABLE conditions (code int PRIMARY KEY); INSERT INTO conditions VALUES (1), (2);
+        CREATE TABLE cases (id int PRIMARY KEY, code int REFERENCES conditions ON DELETE SET NULL); INSERT INTO cases VALUES (7, 1), (8, 2)""")
+    dev.writ("databases", "classify", "shop", "public.cases.code", "--set", "pii.salary", "--ahead", token="ADMIN")
+    until("the mask", lambda: dev.psql("DBA1", "SELECT code FROM cases WHERE id = 7") != "1", interval=0.2)
+
+    held = dev.hold("WITH d AS (DELETE FROM conditions WHERE code = 1) UPDATE slots SET size = size", who="ADMIN")
+    assert "public.cases" in deny(dev, held)
+    assert "id=7" not in sample(dev, held) and "id=7" in sample(dev, held, who="ADMIN")
+
+
+def test_a_long_value_is_not_cut_inside_a_card_number(dev):
+    held = dev.hold("UPDATE racks SET color = repeat('word ', 97) || '4000791901047296 and more'")
+    shown = dev.writ("approvals", "show", held.id, "--sample", "--json", token="DBA1").stdout
+    deny(dev, held)
+    assert "word... #" in shown and "word 400079" not in shown
 
 
 def test_a_request_says_why_it_cannot_be_undone(dev):

@@ -230,10 +230,18 @@ def test_nobody_is_asked_for_an_undo_that_cannot_work(dev, name, columns, afterw
 def test_a_change_that_also_wrote_to_a_table_without_images_is_not_half_undone(dev):
     create(dev, "blind", "CREATE TABLE blind (id int PRIMARY KEY)")
     dev.direct("ALTER TABLE blind DISABLE TRIGGER writ_images")
-    number = change(dev, "UPDATE products SET stock = 9 WHERE id = 31", "INSERT INTO blind VALUES (1)")
+    update, immediate = "UPDATE products SET stock = 9 WHERE id = 31", "SET CONSTRAINTS ALL IMMEDIATE"
+    for key, first in enumerate([[update], [immediate, update], [update, immediate, immediate], [update, "SAVEPOINT s", immediate, "ROLLBACK TO s"]]):
+        number = change(dev, *first, f"INSERT INTO blind VALUES ({key})")
+        assert "public.blind had no row images" in at_once_refused(dev, number), first
+    undo(dev, change(dev, immediate, update))
 
-    assert "public.blind had no row images" in at_once_refused(dev, number)
-    dev.direct("DROP TABLE blind")
+    dev.direct("ALTER TABLE blind DISABLE TRIGGER writ_truncate", """CREATE FUNCTION fill_blind() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO blind VALUES (9); RETURN NULL; END';
+        CREATE CONSTRAINT TRIGGER zz_late AFTER UPDATE OF title ON products INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION fill_blind()""")
+    for last in "TRUNCATE blind", "UPDATE products SET title = title WHERE id = 31":
+        dev.run(["psql", "-X", dev.url("DIRECT"), "-c", f"{update}; {last}"], PGOPTIONS="-c writ.images=user:dana")
+        assert "public.blind had no row images" in at_once_refused(dev, str(changes(dev, "--limit", "1")[0]["number"])), last
+    dev.direct("DROP TABLE blind; DROP FUNCTION fill_blind CASCADE")
 
 
 def test_a_truncation_and_a_huge_change_are_listed_but_cannot_be_undone(dev):

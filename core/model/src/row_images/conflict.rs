@@ -28,8 +28,7 @@ impl UndoConflict {
         let (table, _) = summary.strip_prefix(REFUSAL_START)?.rsplit_once(AFTER_TABLE)?;
 
         let mut rows = BTreeSet::new();
-        for name in list.split_whitespace() {
-            let (change, number) = name.split_once(':')?;
+        for (change, number) in list.split_whitespace().filter_map(|name| name.split_once(':')) {
             rows.insert((change.parse().ok()?, number.parse().ok()?));
         }
         Some(Self { summary: summary.to_owned(), table: table.to_owned(), rows })
@@ -73,8 +72,7 @@ mod tests {
 
     #[test]
     fn a_refusal_gives_the_table_and_the_positions() {
-        let refusal =
-            "nothing was undone: rows of public.a: b were changed since (3 in all): 9:2 7:1 9:1";
+        let refusal = "nothing was undone: rows of public.a: b were changed since (3 in all): 9:2 7:1 9:1 (55000)";
         let filter = UndoConflict::from_refusal(refusal).expect("a conflict").to_filter();
 
         assert_eq!(filter.table.as_deref(), Some("public.a: b"));

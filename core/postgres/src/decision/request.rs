@@ -159,7 +159,9 @@ impl DecisionRequest<'_> {
             decision = builtin_denial(safe_views::SAFE_VIEW_RULE, denial, decision.epoch);
         }
 
-        if !is_deployment && let Some(denial) = row_images::find_denial(facts, self.catalog) {
+        if !is_deployment
+            && let Some(denial) = row_images::find_denial(facts, self.catalog, self.names)
+        {
             decision = builtin_denial(row_images::ROW_IMAGES_RULE, denial, decision.epoch);
             return (decision, sqlstate::REFUSED);
         }

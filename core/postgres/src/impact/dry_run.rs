@@ -37,6 +37,8 @@ const ROLLBACK_SAFE_KINDS: [Kind; 6] =
 pub struct DryRunScope {
     /// The relations whose rows can influence the counts.
     pub reads: BTreeSet<RelationUse>,
+    /// Those of the reads with which the actions of foreign keys find their rows.
+    pub(super) key_reads: BTreeSet<RelationUse>,
     /// The tables that it may write, also through foreign keys and triggers.
     written: BTreeSet<u32>,
     /// Those of them that have masked columns.
@@ -408,13 +410,15 @@ impl<'c> RollbackCheck<'c> {
         // The action reads the key's columns to find the rows to change.
         let key_columns =
             child.columns.iter().filter(|column| key.columns.contains(&column.number));
-        self.scope.reads.insert(RelationUse {
+        let read = RelationUse {
             oid: child.oid,
             schema: child.schema.clone(),
             name: child.name.clone(),
             columns: key_columns.map(|column| column.name.clone()).collect(),
             through_view: false,
-        });
+        };
+        self.scope.key_reads.insert(read.clone());
+        self.scope.reads.insert(read);
 
         // An UPDATE that moves a row to another partition deletes it from the first one, which can
         // also trigger the key's action.

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use writ_model::approval::impact::{WriteCause, display_name};
 use writ_model::implicit_code::RelationConstraintKind;
+use writ_model::mask::ColumnMask;
 use writ_model::row_images::{ColumnsByTable, UndoOutlook};
 use writ_model::{
-    Catalog, OpaqueReason, Relation, RelationKind, StatementFacts, StatementKind as Kind,
+    Catalog, MaskKind, OpaqueReason, Relation, RelationKind, StatementFacts, StatementKind as Kind,
 };
 
 use super::{DryRunScope, ImpactContext, qualified_name, relation_and_descendants, written_tables};
@@ -54,15 +55,18 @@ pub fn plan_sample(
 
     // The scope also has the reads of functions. Those of triggers are the same for any other write.
     let calls_function = facts.functions.iter().any(|name| is_user_function(name, catalog));
-    for read in if calls_function { &scope.reads } else { &facts.reads } {
+    let reads = if calls_function { &scope.reads } else { &facts.reads };
+    for read in reads.iter().chain(&scope.key_reads) {
         let mut columns = read.columns.clone();
         if let Some(relation) = catalog.relation_by_oid(read.oid)
             && !matches_masked_values
             && !read.through_view
         {
-            // The statement has seen only the masks of these columns.
+            // The statement has seen only constants in place of these columns.
             let masked = relation_masks(catalog, masks, relation);
-            columns.retain(|name| !masked.contains_key(name));
+            let is_constant =
+                |mask: &ColumnMask| matches!(mask.kind, MaskKind::Redact | MaskKind::Null);
+            columns.retain(|name| !masked.get(name).is_some_and(is_constant));
         }
         plan.sources.entry(format!("{}.{}", read.schema, read.name)).or_default().extend(columns);
     }

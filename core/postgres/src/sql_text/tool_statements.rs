@@ -15,9 +15,11 @@ const REPLACEMENTS: [(&str, &str); 2] = [
 
 /// The tables of row images, as pg_dump writes them.
 const IMAGE_TABLES: [&str; 2] = ["writ.images", "writ.samples"];
-/// The start of each trigger of the row images, and their common end, as pg_dump writes them.
-const IMAGE_TRIGGERS: [&str; 2] =
-    ["writ_images AFTER INSERT OR DELETE OR UPDATE ON ", "writ_truncate AFTER TRUNCATE ON "];
+/// The words before and after the table in each trigger of the row images, and their common end, as pg_dump writes them.
+const IMAGE_TRIGGERS: [(&str, &str); 2] = [
+    ("writ_images AFTER INSERT OR DELETE OR UPDATE ON ", " FOR EACH ROW"),
+    ("writ_truncate AFTER TRUNCATE ON ", " FOR EACH STATEMENT"),
+];
 const IMAGE_TRIGGER_ACTION: &str = " WHEN ((current_setting('writ.images'::text, true) IS NOT NULL)) EXECUTE FUNCTION writ.capture();";
 /// A statement that pg_dump has already sent, and that therefore changes nothing.
 const NO_EFFECT: &str = "SET synchronize_seqscans TO off";
@@ -36,7 +38,14 @@ fn replacing_image_trigger(text: &str) -> Option<String> {
     let definition = text.strip_prefix("CREATE TRIGGER ")?.trim_end();
     let start = definition.strip_suffix(IMAGE_TRIGGER_ACTION)?;
 
-    let is_own = IMAGE_TRIGGERS.iter().any(|it| start.starts_with(it)) && !start.contains(';');
+    let mut forms = IMAGE_TRIGGERS.iter();
+    let table =
+        forms.find_map(|(before, after)| start.strip_prefix(before)?.strip_suffix(after))?;
+
+    // Every second part is outside of quotes.
+    let mut unquoted = table.split('"').step_by(2).flat_map(str::chars);
+    let is_own = table.matches('"').count().is_multiple_of(2)
+        && unquoted.all(|it| it.is_alphanumeric() || "_.".contains(it));
     is_own.then(|| format!("CREATE OR REPLACE TRIGGER {definition}"))
 }
 

@@ -19,8 +19,8 @@ use writ_proto::v1;
 use super::{queryable_databases, redirect_to_run, run_fields};
 use crate::database_ref::{DatabaseRef, engine_of};
 use crate::error::{PageError, PageResult};
-use crate::query_runs::{self, PageQueries, QueryRun};
-use crate::user::{CurrentUser, SignedInUser};
+use crate::query_runs::{self, PageQueries};
+use crate::user::CurrentUser;
 use crate::view::text::{self, Untrusted};
 use crate::view::{self, Page, Tone, badge, chips, input, pluralize, query_url, time};
 
@@ -119,6 +119,18 @@ impl PageQueries<'_> {
         let result = self.call(RowImageCall::ChangedRows(filter)).await?;
         let parse = |row| ChangedRow::from_result_row(&|name| field(&result, row, name)).ok();
         Ok(result.rows.iter().filter_map(parse).collect())
+    }
+
+    /// Returns the `refusal` of the undo `sql` with the keys of its rows, as far as the user sees them.
+    pub(super) async fn name_conflicts(&self, sql: &str, refusal: &str) -> Option<String> {
+        UndoPlan::from_sql(sql)?;
+        let conflict = UndoConflict::from_refusal(refusal)?;
+
+        let filter = conflict.to_filter();
+        let changes =
+            self.changes(ChangeFilter { numbers: Vec::new(), ..filter.clone() }).await.ok()?;
+        let rows = self.rows(filter).await.ok()?;
+        conflict.describe(&changes, &rows)
     }
 
     async fn call(&self, call: RowImageCall) -> PageResult<v1::QueryResult> {
@@ -357,26 +369,4 @@ pub(crate) async fn request_undo(
     let statement = v1::QueryStatement { sql: RowImageCall::Undo(plan).to_sql(), is_export: false };
     let run = query_runs::start_run(&user, &search.nonce, database, address, statement)?;
     Ok(redirect_to_run(&user.console, &run, ""))
-}
-
-/// Returns the `refusal` of an undo with the keys of its rows, as far as the user sees them.
-pub(super) async fn name_conflicts(
-    user: &SignedInUser,
-    run: &QueryRun,
-    refusal: &str,
-) -> Option<String> {
-    UndoPlan::from_sql(&run.statement.sql)?;
-    let conflict = UndoConflict::from_refusal(refusal)?;
-    let reader = PageQueries {
-        console: &user.console,
-        client: user.console_client(),
-        database: &run.database,
-        address: run.address,
-    };
-
-    let filter = conflict.to_filter();
-    let changes =
-        reader.changes(ChangeFilter { numbers: Vec::new(), ..filter.clone() }).await.ok()?;
-    let rows = reader.rows(filter).await.ok()?;
-    conflict.describe(&changes, &rows)
 }

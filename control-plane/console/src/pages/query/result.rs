@@ -8,7 +8,7 @@ use writ_model::text::format_thousands;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use super::run_fields;
-use crate::query_runs::{QueryRun, ResultData, RunState};
+use crate::query_runs::{PageQueries, QueryRun, ResultData, RunState};
 use crate::user::SignedInUser;
 use crate::view::text::{Excerpt, Message, Untrusted};
 use crate::view::{self, Tone, badge, live_region, pluralize, query_url, time};
@@ -55,8 +55,14 @@ async fn render_run(user: &SignedInUser, run: &QueryRun) -> Html {
         Some((_, outcome)) if run.script.is_some() => render_script(user, run, outcome),
         Some((_, Err(error))) => {
             let is_cancelled_by_user = run.cancelled.is_cancelled() && state.request.is_none();
+            let reader = PageQueries {
+                console: &user.console,
+                client: user.console_client(),
+                database: &run.database,
+                address: run.address,
+            };
             let mut error = error.clone();
-            if let Some(message) = super::changes::name_conflicts(user, run, &error.message).await {
+            if let Some(message) = reader.name_conflicts(&run.statement.sql, &error.message).await {
                 error.message = message;
             }
             render_error(&error, is_cancelled_by_user)

@@ -11,7 +11,7 @@ CREATE TABLE IF NOT EXISTS writ.images (
     old_row text,
     new_row text,
     checksum bigint,
-    marker text CHECK (marker IN ('truncated', 'uncovered', 'too large', 'erased', 'undo')),
+    marker text CHECK (marker IN ('truncated', 'uncovered', 'too large', 'erased', 'undo', 'check', 'last check')),
     undoes bigint[]
 );
 CREATE INDEX IF NOT EXISTS images_change ON writ.images (change);
@@ -85,32 +85,66 @@ BEGIN
     RETURN NULL;
 END $$;
 
+-- Returns true if a table has both capture triggers. The types stand for AFTER each changed row, and AFTER TRUNCATE.
+CREATE OR REPLACE FUNCTION writ.is_covered(wanted oid) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT count(DISTINCT tgtype) = 2 FROM pg_trigger
+    WHERE tgrelid = wanted AND tgfoid = 'writ.capture'::regproc AND tgenabled IN ('O', 'A') AND tgtype IN (29, 32) AND tgattr = ''
+$$;
+
+-- Queues a run of writ_commit. The row itself is not needed for that.
+CREATE OR REPLACE FUNCTION writ.queue_check(session_label text, kind text) RETURNS void LANGUAGE plpgsql
+SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    queued tid;
+BEGIN
+    INSERT INTO writ.images (label, marker) VALUES (session_label, kind) RETURNING ctid INTO queued;
+    DELETE FROM writ.images WHERE ctid = queued;
+END $$;
+
 -- Marks a change that has also written to a table without images, so that no undo restores only a part of it.
+--
+-- The check must follow the transaction's last write. It therefore queues itself once more, behind the application's deferred
+-- triggers. If that run starts at once, SET CONSTRAINTS has made this one early, and the trigger is deferred again.
 CREATE OR REPLACE FUNCTION writ.mark_uncovered_writes() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
+    IF NEW.marker IS DISTINCT FROM 'last check' THEN
+        PERFORM set_config('writ.has_checked', 'off', true);
+        PERFORM writ.queue_check(NEW.label, 'last check');
+        IF current_setting('writ.has_checked') = 'on' THEN
+            SET CONSTRAINTS writ.writ_commit DEFERRED;
+            PERFORM writ.queue_check(NEW.label, 'check');
+        END IF;
+        RETURN NULL;
+    END IF;
+
+    PERFORM set_config('writ.has_checked', 'on', true);
     INSERT INTO writ.images (label, relation, marker)
-    SELECT NEW.label, c.oid, 'uncovered' FROM pg_class AS c
-    WHERE c.oid = ANY (ARRAY(SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock'))
-        AND c.oid >= 16384 AND c.relpersistence <> 't' AND c.relnamespace <> 'writ'::regnamespace
-        AND (c.relkind = 'f' OR (c.relkind = 'r'
-            AND pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid) + pg_stat_get_xact_tuples_deleted(c.oid) > 0
-            AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname = 'writ_images' AND tgenabled IN ('O', 'A'))));
+    SELECT DISTINCT NEW.label, c.oid, 'uncovered' FROM pg_locks AS l, LATERAL (SELECT * FROM pg_class WHERE oid = l.relation OFFSET 0) AS c
+    WHERE l.pid = pg_backend_pid() AND c.oid >= 16384 AND c.relpersistence <> 't' AND c.relnamespace <> 'writ'::regnamespace
+        AND CASE l.mode || ' ' || c.relkind::text
+            WHEN 'RowExclusiveLock f' THEN true
+            WHEN 'RowExclusiveLock r' THEN
+                pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid) + pg_stat_get_xact_tuples_deleted(c.oid) > 0
+                AND NOT writ.is_covered(c.oid)
+            -- TRUNCATE gives a table a new file.
+            WHEN 'AccessExclusiveLock r' THEN c.relfilenode <> c.oid AND NOT writ.is_covered(c.oid)
+            END;
     RETURN NULL;
 END $$;
 
--- It runs once for each change, at its commit.
+-- It runs for a change's first image, at the commit.
 DROP TRIGGER IF EXISTS writ_commit ON writ.images;
 CREATE CONSTRAINT TRIGGER writ_commit AFTER INSERT ON writ.images DEFERRABLE INITIALLY DEFERRED FOR EACH ROW
-WHEN (NEW.marker IS NULL AND current_setting('writ.image_count', true) = '1') EXECUTE FUNCTION writ.mark_uncovered_writes();
+WHEN (NEW.marker IN ('check', 'last check') OR (NEW.marker IS NULL AND current_setting('writ.image_count', true) = '1'))
+EXECUTE FUNCTION writ.mark_uncovered_writes();
 
 -- Returns the tables that lack a working capture trigger. Partitions have their own, so their parents need none.
 CREATE OR REPLACE FUNCTION writ.uncovered_tables() RETURNS SETOF regclass LANGUAGE sql STABLE
 SET search_path = pg_catalog, pg_temp AS $$
     SELECT c.oid::regclass FROM pg_class AS c
     WHERE c.relkind = 'r' AND c.relpersistence <> 't' AND c.oid >= 16384 AND c.relnamespace <> 'writ'::regnamespace
-        AND 2 > (SELECT count(*) FROM pg_trigger AS t
-            WHERE t.tgrelid = c.oid AND t.tgfoid = 'writ.capture'::regproc AND t.tgenabled IN ('O', 'A'))
+        AND NOT writ.is_covered(c.oid)
 $$;
 
 -- Adds the triggers to a table. Returns false if the table is locked, or if the caller may not do that.

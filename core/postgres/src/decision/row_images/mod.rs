@@ -14,6 +14,7 @@ use writ_model::{
     StatementKind,
 };
 
+use crate::NameContext;
 use crate::hardening::hex_encoded_sql_text;
 use crate::impact::row_images::SCHEMA;
 pub use crate::impact::row_images::is_installed;
@@ -76,7 +77,11 @@ pub fn removal_script() -> String {
 
 /// Returns the refusal of a statement that calls a function of the images, or defines something in their schema. No rule
 /// permits that, because the functions know no masks.
-pub(crate) fn find_denial(facts: &StatementFacts, catalog: &Catalog) -> Option<Denial> {
+pub(crate) fn find_denial(
+    facts: &StatementFacts,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> Option<Denial> {
     let is_own_function = |qualified: &str| {
         let name = qualified.strip_prefix(SCHEMA).and_then(|rest| rest.strip_prefix('.'));
         name.is_some_and(|name| catalog.functions_named(name).any(|it| it.schema == SCHEMA))
@@ -84,6 +89,19 @@ pub(crate) fn find_denial(facts: &StatementFacts, catalog: &Catalog) -> Option<D
     let calls_function = facts.functions.iter().any(|name| is_own_function(name))
         || facts.opaque.iter().any(|reason| is_own_function(reason.detail()));
     let defines_object = facts.ddl.schemas.iter().flatten().any(|schema| schema == SCHEMA);
+
+    // The analysis does not resolve the name of every kind of object.
+    let is_ddl =
+        [StatementKind::Alter, StatementKind::Drop].iter().any(|it| facts.kinds.contains(it))
+            || !facts.ddl.kinds.is_empty();
+    if is_ddl && is_installed(catalog) && names.search_path.iter().any(|schema| schema == SCHEMA) {
+        return Some(Denial {
+            reason: format!(
+                "the schema {SCHEMA} is reserved for row images, and is in this session's search path"
+            ),
+            next_step: format!("remove {SCHEMA} from search_path"),
+        });
+    }
 
     (calls_function || defines_object).then(|| Denial {
         reason: format!("the schema {SCHEMA} is reserved for row images"),

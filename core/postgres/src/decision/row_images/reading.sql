@@ -7,7 +7,7 @@ $$;
 
 -- Returns the timestamps and the version counters that a trigger sets in each updated row, such as updated_at. An undo cannot restore them.
 CREATE OR REPLACE FUNCTION writ.stamped_columns(wanted oid) RETURNS name[] LANGUAGE sql STABLE
-SET search_path = pg_catalog, pg_temp AS $$
+SET search_path = pg_catalog, pg_temp SET standard_conforming_strings = on AS $$
     SELECT coalesce(array_agg(a.attname ORDER BY a.attnum), '{}') FROM pg_attribute AS a
     WHERE a.attrelid = wanted AND a.attnum > 0 AND EXISTS (
         SELECT FROM pg_trigger AS t JOIN pg_proc AS f ON f.oid = t.tgfoid

@@ -7,14 +7,16 @@ SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Returns an image whose long values are cut off. Leaving out a large row would tell the length of its masked values.
-CREATE OR REPLACE FUNCTION writ.shorten(image text, relation oid) RETURNS text LANGUAGE sql STABLE STRICT
+CREATE OR REPLACE FUNCTION writ.shorten(image text, relation oid, salt uuid) RETURNS text LANGUAGE sql STABLE STRICT
 SET search_path = pg_catalog, pg_temp AS $$
     SELECT '(' || string_agg(coalesce('"' || replace(replace(short, chr(92), chr(92) || chr(92)), '"', '""') || '"', ''), ',' ORDER BY position) || ')'
     FROM unnest(writ.fields(image, ARRAY(
             SELECT row_number() OVER ()::int FROM pg_attribute WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped)))
         WITH ORDINALITY AS fields (value, position),
-        -- The hash shows whether the rest differs.
-        LATERAL (SELECT CASE WHEN length(value) > 500 THEN left(value, 500) || '... #' || to_hex(hashtext(value)) ELSE value END) AS cut (short)
+        -- Screening would miss a number or an address that is cut in two. The hash shows whether the rest differs.
+        LATERAL (SELECT CASE WHEN length(value) <= 500 THEN value
+            ELSE regexp_replace(left(value, 500), '[[:digit:] ().+-]*[[:alnum:]@._+-]*$', '')
+                || '... #' || left(encode(sha256(textsend(salt || value)), 'hex'), 16) END) AS cut (short)
 $$;
 
 -- Returns the first images of this transaction with their tables, and the reason why it could not be undone.
@@ -27,12 +29,14 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         FROM writ.images WHERE change = txid_current_if_assigned() AND marker IS NULL
     ), sampled AS (
         SELECT relation, at FROM own WHERE number = 1 ORDER BY at LIMIT 10
+    ), secret AS MATERIALIZED (
+        SELECT gen_random_uuid() AS salt
     ), summary AS MATERIALIZED (
         SELECT * FROM writ.summarize(ARRAY[txid_current_if_assigned()]))
     SELECT
         (SELECT coalesce(json_agg(first_rows), '[]') FROM (
-            SELECT relation, layout, number, at, writ.shorten(old_row, relation) AS old_row, writ.shorten(new_row, relation) AS new_row
-            FROM own WHERE number <= 10 AND relation IN (SELECT relation FROM sampled)) AS first_rows),
+            SELECT relation, layout, number, at, writ.shorten(old_row, relation, salt) AS old_row, writ.shorten(new_row, relation, salt) AS new_row
+            FROM own, secret WHERE number <= 10 AND relation IN (SELECT relation FROM sampled)) AS first_rows),
         (SELECT coalesce(json_agg(json_build_object(
                 'name', n.nspname || '.' || c.relname, 'key_columns', coalesce(writ.key_columns(c.oid), '{}'),
                 'inserted', s.inserted, 'updated', s.updated, 'deleted', s.deleted, 'is_history', s.is_history,

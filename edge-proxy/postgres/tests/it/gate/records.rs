@@ -53,8 +53,8 @@ fn constants_beside_sensitive_columns_stay_out_of_the_record() {
 fn texts_that_differ_in_integers_are_recorded_with_only_their_keys() {
     let mut gate = gate("user:ada");
     for n in (1..20).chain(1..20) {
-        let text = format!("SELECT ssn FROM customers WHERE id > {n}");
-        let expected = "SELECT ssn FROM customers WHERE id > '…'";
+        let text = format!("SELECT ssn FROM customers WHERE -id > {n}");
+        let expected = "SELECT ssn FROM customers WHERE -id > '…'";
         assert_eq!(recorded_text(&mut gate, &text).as_deref(), Some(expected));
         let text = format!("SELECT 1 FROM customers WHERE id = {n} AND ssn = '{n}'");
         let expected = format!("SELECT '…' FROM customers WHERE id = {n} AND ssn = '…'");

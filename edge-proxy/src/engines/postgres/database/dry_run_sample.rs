@@ -136,6 +136,8 @@ async fn read_sample(
     id: String,
     plan: &SamplePlan,
 ) -> Result<(Sample, Vec<u8>), PostgresReadError> {
+    // Another connection stores the images, and must read the same characters.
+    run_query(dry_run, "SET LOCAL client_encoding = 'UTF8'").await?;
     let row = run_query(dry_run, "SELECT * FROM writ.take_sample()").await?.pop();
     let Some(Ok([Some(images), Some(tables), obstacle])) = row.map(<[_; 3]>::try_from) else {
         return Err(PostgresReadError::Shape);
