@@ -362,7 +362,8 @@ async fn run_until_stopped(
 ) -> Result<v1::QueryResult, StatementError> {
     let keyword = first_keyword(sql);
     let is_read = is_export || matches!(&*keyword, "SELECT" | "TABLE" | "VALUES");
-    let rows_max = rows_to_request(&keyword, is_read, limits);
+    let is_query = is_read || (keyword == "WITH" && !has_word_of_change(sql));
+    let rows_max = rows_to_request(is_query, limits);
 
     let (progress, progress_seen) = watch::channel(Progress::default());
     let mut collector = ResultCollector::new(limits, progress);
@@ -395,11 +396,20 @@ async fn run_until_stopped(
     }
 }
 
-/// Returns the row limit with which a console statement that starts with `keyword` runs.
-fn rows_to_request(keyword: &str, is_read: bool, limits: ResultLimits) -> i32 {
+/// Returns true if `sql` has a keyword with which a change starts, even in a name or a string. A query that is taken for a
+/// change merely runs to its end.
+fn has_word_of_change(sql: &str) -> bool {
+    let mut words = sql.split(|it: char| !it.is_alphabetic() && it != '_');
+    words.any(|word| {
+        ["insert", "update", "delete", "merge"].iter().any(|it| word.eq_ignore_ascii_case(it))
+    })
+}
+
+/// Returns the row limit with which a console statement runs.
+fn rows_to_request(is_query: bool, limits: ResultLimits) -> i32 {
     const NO_ROW_LIMIT: i32 = 0;
 
-    if is_read || keyword == "WITH" {
+    if is_query {
         // One extra row shows whether the result goes beyond the limit.
         i32::try_from(limits.rows + 1).unwrap_or(NO_ROW_LIMIT)
     } else {
