@@ -225,9 +225,10 @@ fn attach_as_writer(
             .map_err(file_error(&term_file))
     };
 
-    // In a bucket without a term, a lake normally starts the first one. A standby must not, because
-    // its copy may lack acknowledged records. It has to be promoted instead.
-    let bucket_term = if was_standby {
+    // In a bucket without a term, a new lake starts the first one. The copy of another bucket must not,
+    // because it may lack acknowledged records. Even a writer can have missed a promotion.
+    let has_used_bucket = !stored_term.is_empty();
+    let bucket_term = if has_used_bucket {
         bucket.current_term(key.public_key())?
     } else {
         Some(bucket.current_or_first_term(&config.name, key)?)
