@@ -149,6 +149,17 @@ def test_large_results_are_bounded(sign_in, database, many, huge):
     assert "Truncated" in query(dana, huge) and len(dana.content()) < 100_000
 
 
+def test_a_change_that_starts_with_with_is_recorded_with_all_its_rows(dev, sign_in):
+    dev.direct("CREATE TABLE counted (id int)")
+    until("the table", lambda: dev.psql("DEVELOPER", "TABLE counted", check=False).returncode == 0)
+
+    page = sign_in("DEVELOPER", "/query?database=prod/shop")
+    start_query(page, "WITH x AS (SELECT) INSERT INTO counted SELECT generate_series(1, 1500) RETURNING id")
+    query_result(page)
+    record = "SELECT rows FROM statements WHERE statement_text LIKE 'WITH x%counted%' AND protocol = 'execute' AND ended_at IS NOT NULL"
+    assert [int(it["rows"]) for it in until("the record", lambda: dev.lake(record), interval=0.3)] == [1500]
+
+
 def test_an_export_has_no_formulas(sign_in):
     dana = sign_in("DEVELOPER", "/query")
     query(dana, """SELECT '=1+1' AS "@a", -2 AS b, '+cmd|x' AS c, NULL AS d, E'say "hi",\\nbye' AS e""")
