@@ -11,10 +11,11 @@ WITH refused AS (
     FROM statements
     WHERE lake_index BETWEEN :first_record AND :last_record AND decision = 'deny' AND rules LIKE '%delegation.read-untrusted-text%'
     UNION ALL
-    SELECT min(e.time), min(e.lake_index), a.actor_user, a.on_behalf_of, a.environment, a.database, a.session_id, a.delegation_id
-    FROM control_events e JOIN approvals a ON a.approval_id = e.approval_id
-    WHERE e.kind = 'approval_denied' AND a.rules LIKE '%pack.confirm-after-untrusted%'
-    GROUP BY e.event_seq, a.actor_user, a.on_behalf_of, a.environment, a.database, a.session_id, a.delegation_id
+    SELECT min(e.time), min(e.lake_index), a.principal, a.on_behalf_of, a.environment, a.database_name, a.session_id, a.delegation_id
+    FROM control_events e JOIN records a ON a.approval_id = e.approval_id
+    WHERE e.kind = 'approval_denied' AND e.lake_index >= :history_record
+      AND a.event_kind = 'approval_requested' AND a.lake_index >= :history_record AND a.rules LIKE '%pack.confirm-after-untrusted%'
+    GROUP BY e.event_seq, a.principal, a.on_behalf_of, a.environment, a.database_name, a.session_id, a.delegation_id
     HAVING min(e.lake_index) BETWEEN :first_record AND :last_record
 ), numbered AS (
     -- The alert links the first ten refusals, and counts all.

@@ -9,7 +9,7 @@
 WITH readings AS (
     SELECT *, split_part(source, '#', 1) || ' ' || process_since::text AS process
     FROM server_sessions
-    WHERE lake_index <= :last_record
+    WHERE lake_index BETWEEN :history_record AND :last_record
       AND time > (SELECT min(time) FROM server_sessions WHERE lake_index BETWEEN :first_record AND :last_record) - INTERVAL '1 hour'
 ), steps AS (
     SELECT *, opened_count - coalesce(lag(opened_count) OVER own, 0) AS certain_step,

@@ -3,12 +3,13 @@
 -- interval: 1m
 -- key: subject, environment, database, table_name
 -- on: intent
+-- history: 91d
 
 -- A principal read a table's sensitive columns unmasked, and had not done so in the 90 days before.
 WITH reads AS (
     SELECT time, lake_index, actor_user, on_behalf_of, environment, database, session_id, schema_name, relation_name
     FROM access
-    WHERE operation = 'read' AND effect = 'forwarded' AND NOT masked AND tag NOT LIKE 'system.%'
+    WHERE lake_index >= :history_record AND operation = 'read' AND effect = 'forwarded' AND NOT masked AND tag NOT LIKE 'system.%'
 ), latest AS (
     SELECT min(time) AS time, min(lake_index) AS lake_index, actor_user, max(on_behalf_of) AS on_behalf_of, environment, database,
         max(session_id) AS session_id, schema_name, relation_name

@@ -8,7 +8,7 @@
 WITH refusals AS (
     SELECT time, lake_index, outcome_index, actor_user, on_behalf_of, environment, database, session_id
     FROM statements
-    WHERE decision = 'deny' AND sqlstate = '42501' AND outcome_index <= :last_record
+    WHERE lake_index >= :history_record AND decision = 'deny' AND sqlstate = '42501' AND outcome_index <= :last_record
 ), counted AS (
     SELECT *, lag(time, 19) OVER own AS twentieth_latest, lag(time, 20) OVER own AS one_before
     FROM refusals

@@ -3,14 +3,19 @@
 -- interval: 1m
 -- key: subject, environment, database, table_name
 -- on: outcome
+-- history: 3d
 
 -- A statement read sensitive columns unmasked, and created a table or inserted into one that is less than a day old. Temporary tables are
 -- not reported, and neither is the work of a schema's declared owner.
-WITH succeeded AS (
+WITH recent_facts AS (
+    -- Every edge writes its facts again each day.
+    SELECT facts, max(payload) AS content FROM records WHERE kind = 'facts' AND lake_index >= :history_record GROUP BY facts
+), succeeded AS (
     -- A query string can fail after it has committed a part.
     SELECT s.*, f.content::jsonb AS content
-    FROM statements s JOIN facts f ON f.facts = s.facts
-    WHERE s.statement_kinds ~ 'create|insert|merge' AND s.effect = 'forwarded' AND (s.sqlstate IS NULL OR f.content::jsonb ->> 'statements' <> '1')
+    FROM statements s JOIN recent_facts f ON f.facts = s.facts
+    WHERE s.lake_index >= :history_record
+      AND s.statement_kinds ~ 'create|insert|merge' AND s.effect = 'forwarded' AND (s.sqlstate IS NULL OR f.content::jsonb ->> 'statements' <> '1')
 ), latest AS (
     SELECT time, lake_index, statement_id, actor_user, on_behalf_of, environment, database, session_id, relations_written
     FROM succeeded
@@ -35,7 +40,7 @@ WITH succeeded AS (
 ), sources AS (
     SELECT statement_id, relation_name, column_name
     FROM access
-    WHERE lake_index >= (SELECT min(lake_index) FROM latest) AND statement_id IN (SELECT statement_id FROM latest)
+    WHERE lake_index >= :history_record AND lake_index >= (SELECT min(lake_index) FROM latest) AND statement_id IN (SELECT statement_id FROM latest)
       AND operation = 'read' AND NOT masked AND tag NOT LIKE 'system.%'
 )
 SELECT l.time, l.lake_index, l.actor_user AS subject, l.on_behalf_of, l.environment, l.database, l.session_id, c.table_name,

@@ -3,6 +3,7 @@
 -- interval: 5m
 -- key: subject, environment
 -- on: outcome
+-- history: 16d
 
 -- In one hour, a principal received five times as many rows as in its busiest hour of the 14 days before, and more than 50,000. A service
 -- is compared once it has been active in 24 hours.
@@ -11,7 +12,7 @@ WITH reads AS (
         -- `rows` also counts changed rows. A returned row has at least five bytes.
         session_id, least(rows, bytes / 5) AS rows
     FROM statements
-    WHERE rows > 0 AND effect = 'forwarded' AND outcome_index <= :last_record
+    WHERE lake_index >= :history_record AND rows > 0 AND effect = 'forwarded' AND outcome_index <= :last_record
 ), latest AS (
     SELECT actor_user, environment, hour, max(actor_kind) AS actor_kind, max(on_behalf_of) AS on_behalf_of, max(database) AS database,
         max(time) AS time, (array_agg(lake_index ORDER BY rows DESC))[1] AS lake_index, max(session_id) AS session_id, sum(rows) AS new_rows

@@ -23,6 +23,7 @@ use writ_node::{Clock, metrics_port};
 
 use crate::approval_expiry::expire_when_due;
 use crate::auth::Authenticator;
+use crate::auth::rate_limits::CallLimits;
 use crate::bootstrap::bootstrap;
 use crate::detections::{Detector, LakeAccess};
 use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
@@ -42,6 +43,8 @@ use crate::http::{HttpListener, scim};
 use crate::ids::IdGenerator;
 use crate::lake_login::{self, LakeLogin};
 use crate::leader::LeaderHandle;
+use crate::leader::clock_watch::log_clock_set_backs;
+use crate::leader::expiry_notices::announce_expiring_logins;
 use crate::local_settings::LocalSettings;
 use crate::membership::clone_detection;
 use crate::monitoring::NodeMonitor;
@@ -317,18 +320,14 @@ impl AppComponents {
         let authenticator =
             Authenticator { leader: Arc::clone(&self.leader), keys: Arc::clone(&self.keys) };
         let handlers = Arc::new(GuardedHandlers {
+            limits: CallLimits::default(),
             authenticator: authenticator.clone(),
             admin: admin.into(),
             cluster: cluster.into(),
             edges: edges.into(),
             replication: self.build_replication_handler(process_id).into(),
         });
-        let guard = CallGuard {
-            handlers,
-            login_limit: Arc::default(),
-            forwarder,
-            unauthenticated: unauthenticated_tracker,
-        };
+        let guard = CallGuard { handlers, forwarder, unauthenticated: unauthenticated_tracker };
         let services = Routes::new(guard).prepare();
 
         // SCIM and the HTTP API call the same guarded services.
@@ -410,7 +409,7 @@ impl AppComponents {
             ca_file: ca_file.to_owned(),
             keys: Arc::clone(&self.keys),
             ids: self.ids.clone(),
-            clock: self.clock.clone(),
+            leader: Arc::clone(&self.leader),
         })
     }
 
@@ -576,6 +575,8 @@ impl AppComponents {
     /// Starts the background tasks: approval expiry, the Raft failure monitor and event shipping.
     fn spawn_background_tasks(&self) {
         let leader = Arc::clone(&self.leader);
+        self.spawn(log_clock_set_backs(Arc::clone(&leader)));
+        self.spawn(announce_expiring_logins(Arc::clone(&leader)));
         self.spawn(expire_when_due(leader));
 
         // Stop the node as soon as Raft reports a fatal error.

@@ -68,7 +68,8 @@ pub(crate) async fn bootstrap(
         let now = leader.now();
         let lifetime = config.token_valid.min(TOKEN_LIFETIME_MAX);
         let expires_at = leader.now().plus(lifetime);
-        let token = sign(keys, ids, &admin, Audience::ControlPlane, now, expires_at)?;
+        let epoch = leader.state().epoch;
+        let token = sign(keys, ids, &admin, Audience::ControlPlane, epoch, now, expires_at)?;
         write_owner_only_file(&admin_token_file, token.as_bytes())?;
     }
 

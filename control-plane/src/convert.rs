@@ -171,9 +171,10 @@ pub(crate) fn parse_command(
                 number,
             })
         }
-        Wire::RemoveEdge(v1::RemoveEdge { id: text }) => {
-            Command::Fleet(FleetCommand::RemoveNode { name: parse_id("id", &text)? })
-        }
+        Wire::RemoveEdge(v1::RemoveEdge { id: text }) => Command::Fleet(FleetCommand::RemoveNode {
+            name: parse_id("id", &text)?,
+            completed_drain: None,
+        }),
     })
 }
 

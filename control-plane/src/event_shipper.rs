@@ -162,9 +162,10 @@ impl EventShipper {
     }
 
     /// Connects to the lake (the audit store), and sends it the log's events in batches as the log
-    /// grows. Each batch must be acknowledged before the next is sent. Returns only on an error.
+    /// grows. Each batch must be acknowledged before the next is sent. Returns on an error, and when a node is removed.
     async fn connect_and_ship(&mut self) -> Result<(), String> {
-        let channel = self.connector.lake_channel(&self.lake).await?;
+        let departures = self.leader.state().departed_nodes.clone();
+        let channel = self.connector.lake_channel(&self.lake, &self.leader.enrolled_lake()).await?;
         let mut head_client = ControlLogServiceClient::new(channel.clone());
         let mut lake = IngestServiceClient::new(channel);
         self.find_lake_stream_to_resume(&mut lake).await?;
@@ -179,7 +180,13 @@ impl EventShipper {
         tokio::pin!(ship_call);
 
         loop {
-            let last_applied = state_updates.borrow_and_update().last;
+            let state = Arc::clone(&state_updates.borrow_and_update());
+            let last_applied = state.last;
+
+            // The lake may be the node that was removed. A new connection checks that.
+            if !state.departed_nodes.ptr_eq(&departures) {
+                return Ok(());
+            }
             let events = self.read_next_batch(last_applied).map_err(|error| error.to_string())?;
             let Some(last_event) = events.last() else {
                 // Nothing is left to ship. Wait for new events, or for the lake's response.

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use writ_lake_client::{LakeConnection, LakeError};
 use writ_model::{Actor, DurationMs};
-use writ_node::Clock;
 use writ_node::token::Audience;
 
 use crate::ids::IdGenerator;
+use crate::leader::LeaderHandle;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::pki::tokens;
 
@@ -28,7 +28,7 @@ pub(crate) struct LakeLogin {
     pub(crate) ca_file: PathBuf,
     pub(crate) keys: Arc<ControlPlaneKeys>,
     pub(crate) ids: IdGenerator,
-    pub(crate) clock: Clock,
+    pub(crate) leader: Arc<LeaderHandle>,
 }
 
 impl LakeLogin {
@@ -38,12 +38,16 @@ impl LakeLogin {
         let principal =
             principal.ok_or_else(|| LakeError("the detections have no principal".into()))?;
         let actor = Actor { principal, chain: Vec::new() };
-        let now = (self.clock)();
+        let epoch = self.leader.state().epoch;
+        let now = self.leader.now();
         let expires_at = now.plus(TOKEN_LIFETIME);
-        let token = tokens::sign(&self.keys, &self.ids, &actor, Audience::Lake, now, expires_at);
+        let token =
+            tokens::sign(&self.keys, &self.ids, &actor, Audience::Lake, epoch, now, expires_at);
         let token = token.map_err(|error| LakeError(error.to_string()))?;
         let user = actor.principal.id.name();
-        let opening = LakeConnection::open(&self.address, &self.ca_file, user, &token, application);
+        let tls =
+            writ_lake_client::RustlsConnector::new(&self.ca_file, self.leader.enrolled_lake())?;
+        let opening = LakeConnection::open(&self.address, &tls, user, &token, application);
         tokio::time::timeout(LAKE_TIMEOUT, opening).await.map_err(|_| timed_out())?
     }
 }

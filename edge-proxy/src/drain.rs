@@ -45,6 +45,8 @@ pub struct DrainDirective {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct DrainStatus {
     directive: Option<DrainDirective>,
+    /// The event that ordered the drain, or 0 until the control plane has named one.
+    event: u64,
     shutting_down: bool,
     /// Set if the edge was removed from the fleet. Holds the reason that its sessions end with.
     removed: Option<Arc<TerminationNotice>>,
@@ -82,7 +84,7 @@ impl DrainController {
     /// Draining takes the edge out of service: it refuses new sessions, and asks the open ones to
     /// end within `ends_in_ms`. An order with `draining` false resumes service.
     pub fn apply_drain_or_resume(self: &Arc<Self>, command: v1::Drain) {
-        let v1::Drain { draining, ends_in_ms, ordered_by, reason } = command;
+        let v1::Drain { draining, ends_in_ms, ordered_by, reason, event } = command;
 
         // A new order cancels the deadline of the previous one.
         if let Some(timer) = self.deadline.lock().take() {
@@ -95,7 +97,10 @@ impl DrainController {
         }
 
         let was_draining = self.state.borrow().directive.is_some();
-        self.state.send_modify(|state| state.directive = order);
+        self.state.send_modify(|state| {
+            state.directive = order;
+            state.event = event;
+        });
         if draining {
             tracing::info!(ends_in_ms, "this edge is drained");
 
@@ -114,6 +119,11 @@ impl DrainController {
                 self.sessions.broadcast(|| SessionEvent::Resume);
             }
         }
+    }
+
+    /// Returns the event that ordered the current drain, or 0.
+    pub fn drain_event(&self) -> u64 {
+        self.state.borrow().event
     }
 
     fn save_directive(&self, order: Option<&DrainDirective>) -> Result<(), NodeError> {
@@ -174,7 +184,7 @@ impl DrainController {
     /// Returns the reason that new sessions are refused, or `None` if they are accepted.
     #[must_use]
     pub fn new_session_refusal_reason(&self) -> Option<String> {
-        let DrainStatus { directive, shutting_down, removed } = &*self.state.borrow();
+        let DrainStatus { directive, shutting_down, removed, event: _ } = &*self.state.borrow();
         if let Some(killed) = removed {
             return Some(killed.reason.clone());
         }
@@ -211,6 +221,7 @@ mod tests {
             ends_in_ms,
             ordered_by: "user:ada".into(),
             reason: "new kernel".into(),
+            event: 7,
         }
     }
 

@@ -621,15 +621,21 @@ impl ConfigFollower {
     /// Renews the certificate if that is due. Returns true if there is a new certificate.
     async fn renew_certificate_if_due(&mut self) -> bool {
         let now = (self.ports.clock)();
+        let identity = Arc::clone(&self.identity.borrow());
+
+        // After a clock was ahead, both the certificate and the time of its renewal lie in the future.
+        if !identity.is_valid_at(now) && self.renew_at > now.plus(RENEWAL_RETRY_DELAY) {
+            self.renew_at = now;
+        }
         if now < self.renew_at {
             return false;
         }
 
-        let identity = Arc::clone(&self.identity.borrow());
         match renew_certificate(&self.node, &identity, now).await {
             Ok(renewed) => {
-                // A clock that is weeks ahead must not cause a renewal on every heartbeat.
-                self.renew_at = renewed.renewal_due_at().max(now.plus(RENEWAL_RETRY_DELAY));
+                // A clock that is weeks off must not cause a renewal on every heartbeat.
+                let due_at = if renewed.is_valid_at(now) { renewed.renewal_due_at() } else { now };
+                self.renew_at = due_at.max(now.plus(RENEWAL_RETRY_DELAY));
 
                 // A renewal also brings the current key for verifying configurations.
                 self.store.set_trusted_key(&renewed.config_key_id, &renewed.config_key);
@@ -639,9 +645,11 @@ impl ConfigFollower {
             Err(NodeError::Removed(removal)) => self.apply_removal(removal),
             Err(error) => {
                 tracing::warn!(%error, "the certificate could not be renewed; will try again");
-                let is_expired = now >= identity.expires_at;
-                let delay =
-                    if is_expired { EXPIRED_RENEWAL_RETRY_DELAY } else { RENEWAL_RETRY_DELAY };
+                let delay = if identity.is_valid_at(now) {
+                    RENEWAL_RETRY_DELAY
+                } else {
+                    EXPIRED_RENEWAL_RETRY_DELAY
+                };
                 self.renew_at = now.plus(delay);
             }
         }

@@ -11,6 +11,7 @@ use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, UnparsedPublicKey};
 use prost::Message;
 use sha2::{Digest, Sha256};
 use writ_model::config::{EdgeConfig, EnrolledNode};
+use writ_model::time::ClockSetBack;
 use writ_model::{EnvironmentName, Epoch, EventSeq, Timestamp};
 use writ_proto::convert::ConvertError;
 use writ_proto::v1;
@@ -344,6 +345,12 @@ fn config_from_resources(epoch: Epoch, resources: &ResourceMap) -> Result<EdgeCo
         add_resource(&mut config, resource)
             .map_err(|source| StoreError::Resource { key: key.to_string(), source })?;
     }
+
+    // These lists arrive in parts.
+    config.clock_set_backs.sort_by_key(|step| step.epoch);
+    for columns in config.classifications.values_mut() {
+        columns.sort_by(|a, b| a.column.cmp(&b.column));
+    }
     Ok(config)
 }
 
@@ -370,8 +377,9 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
         }
         Kind::Classification(v1::DatabaseClassification { database, columns }) => {
             let database = parse_id("classification.database", &database)?;
-            let columns = columns.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
-            config.classifications.insert(database, columns);
+            let columns =
+                columns.into_iter().map(TryInto::try_into).collect::<Result<Vec<_>, _>>()?;
+            config.classifications.entry(database).or_default().extend(columns);
         }
         Kind::Flows(v1::DatabaseFlows { database, flows }) => {
             let database = parse_id("flows.database", &database)?;
@@ -392,7 +400,8 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
                 Some(writ_proto::passwords::parse_key("mock_salts.secret", &secret)?);
         }
         Kind::DisclosureIndex(wire) => config.disclosure_index = Some(wire.try_into()?),
-        Kind::RevokedTokens(v1::RevokedTokens { ids }) => config.revoked_tokens.extend(ids),
+        Kind::RevokedToken(v1::RevokedToken { id }) => _ = config.revoked_tokens.insert(id),
+        Kind::ClockSetBack(wire) => config.clock_set_backs.push(parse_clock_set_back(wire)),
         Kind::Node(v1::EnrolledNode { name, key, environment }) => {
             let name = parse_id("node.name", &name)?;
             // An empty string means that the node serves no environment.
@@ -420,6 +429,16 @@ where
     T: std::str::FromStr<Err = writ_model::ids::IdError>,
 {
     text.parse().map_err(|source| ConvertError::Id { field, source })
+}
+
+fn parse_clock_set_back(wire: v1::ClockSetBack) -> ClockSetBack {
+    let v1::ClockSetBack { epoch, from_micros, to_micros, wrong_since_micros } = wire;
+    ClockSetBack {
+        epoch: Epoch(epoch),
+        from: Timestamp(from_micros),
+        to: Timestamp(to_micros),
+        wrong_since: wrong_since_micros.map(Timestamp),
+    }
 }
 
 fn parse_node_key(bytes: &[u8]) -> Result<[u8; 32], ConvertError> {

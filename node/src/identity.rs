@@ -180,12 +180,20 @@ impl NodeIdentity {
     /// Returns the time at which a third of the certificate's lifetime is left. An unreadable
     /// certificate is due at once.
     pub(super) fn renewal_due_at(&self) -> Timestamp {
-        let pem = x509_parser::pem::parse_x509_pem(self.certificate_pem.as_bytes()).ok();
-        let issued = pem.and_then(|(_, pem)| Some(pem.parse_x509().ok()?.validity().not_before));
-        let Some(issued) = issued else { return Timestamp::default() };
-        let lifetime =
-            self.expires_at.0.saturating_sub(issued.timestamp().saturating_mul(1_000_000));
+        let Some(valid_from) = self.valid_from() else { return Timestamp::default() };
+        let lifetime = self.expires_at.0.saturating_sub(valid_from.0);
         Timestamp(self.expires_at.0.saturating_sub(lifetime / 3))
+    }
+
+    /// Returns true if the certificate is valid at `now`. One that was issued by a clock that was ahead is not valid yet.
+    pub(super) fn is_valid_at(&self, now: Timestamp) -> bool {
+        self.valid_from().is_some_and(|valid_from| (valid_from..self.expires_at).contains(&now))
+    }
+
+    fn valid_from(&self) -> Option<Timestamp> {
+        let (_, pem) = x509_parser::pem::parse_x509_pem(self.certificate_pem.as_bytes()).ok()?;
+        let seconds = pem.parse_x509().ok()?.validity().not_before.timestamp();
+        Some(Timestamp(seconds.saturating_mul(1_000_000)))
     }
 }
 
@@ -315,9 +323,9 @@ pub(super) async fn renew_certificate(
     now: Timestamp,
 ) -> Result<NodeIdentity, NodeError> {
     let csr_pem = build_csr_pem(config, &parse_key_pair(identity)?)?;
-    // TLS rejects an expired certificate. After expiry, the signature on the request is the only
+    // TLS rejects a certificate outside its period. The signature on the request is then the only
     // authentication.
-    let own = (now < identity.expires_at).then(|| identity.tls_identity());
+    let own = identity.is_valid_at(now).then(|| identity.tls_identity());
     let ca_pem = identity.ca_pem.as_bytes();
     let urls = identity.endpoints.merge_with_configured(&config.control_plane);
     let channel =

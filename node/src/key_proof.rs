@@ -35,6 +35,8 @@ struct ProofClaims {
     purpose: ProofPurpose,
     sub: PrincipalId,
     iat: i64,
+    /// A random number. Two proofs from the same second differ in it.
+    jti: String,
 }
 
 /// Signs a proof for `principal` with a PKCS#8 Ed25519 key.
@@ -47,9 +49,20 @@ pub fn sign(
 ) -> Result<String, TokenError> {
     let mut header = Header::new(Algorithm::EdDSA);
     header.kid = Some(key_id.to_owned());
-    let claims = ProofClaims { purpose, sub: principal.clone(), iat: now.seconds() };
+
+    let mut nonce = [0; 16];
+    aws_lc_rs::rand::fill(&mut nonce).map_err(|_| TokenError::Malformed)?;
+    let jti = u128::from_be_bytes(nonce).to_string();
+
+    let claims = ProofClaims { purpose, sub: principal.clone(), iat: now.seconds(), jti };
     jsonwebtoken::encode(&header, &claims, &EncodingKey::from_ed_der(pkcs8))
         .map_err(|_| TokenError::Malformed)
+}
+
+/// Returns the signed part of a proof. Unlike the signature, it has only one valid encoding.
+#[must_use]
+pub fn signed_part(proof: &str) -> &str {
+    proof.rsplit_once('.').map_or(proof, |(signed, _signature)| signed)
 }
 
 /// Verifies that `proof` is recent, is signed by one of `keys`, and names `principal` and

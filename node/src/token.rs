@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
@@ -15,7 +16,9 @@ use sha2::{Digest, Sha256};
 use writ_model::config::{
     ActorError, EdgeConfig, PrincipalLookup, TokenKey, resolve_actor, resolve_delegated_actor,
 };
-use writ_model::{Actor, AuthenticationFacts, Delegation, EnvironmentName, PrincipalId, Timestamp};
+use writ_model::{
+    Actor, AuthenticationFacts, Delegation, EnvironmentName, Epoch, PrincipalId, Timestamp,
+};
 
 /// The longest token accepted, in bytes.
 pub const TOKEN_BYTES_MAX: usize = 4_096;
@@ -100,6 +103,8 @@ pub struct TokenClaims {
     /// The number of times that these principals' tokens had been revoked when this token was
     /// issued.
     pub generation: u64,
+    /// The control plane's epoch at the issue. If its clock goes back in a later one, `iat` and `exp` are corrected.
+    pub epoch: Epoch,
     /// Present if the token comes from a federated login: single sign-on or workload identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authentication: Option<AuthenticationFacts>,
@@ -129,9 +134,22 @@ impl TokenClaims {
             jti: token_id,
             requested_by: by.map(|by| by.principal.id.clone()),
             generation: combined_token_generation(actor, by),
+            epoch: Epoch::default(),
             authentication: None,
             delegation: None,
         }
+    }
+
+    /// Returns the times of the issue and the expiry, corrected for the control plane's clock having gone back since.
+    fn validity(&self, principals: &dyn PrincipalLookup) -> Range<Timestamp> {
+        let mut issued_at = Timestamp(self.iat.saturating_mul(1_000_000));
+        let mut expires_at = Timestamp(self.exp.saturating_mul(1_000_000));
+        for step in principals.clock_set_backs().iter().filter(|step| step.epoch > self.epoch) {
+            let correction = step.correction_for(issued_at);
+            issued_at = issued_at.minus(correction);
+            expires_at = expires_at.minus(correction);
+        }
+        issued_at..expires_at
     }
 
     /// Returns the token's actor, if the token is valid at `now` and not revoked.
@@ -141,10 +159,11 @@ impl TokenClaims {
         now: Timestamp,
     ) -> Result<Actor, TokenError> {
         let now = now.seconds();
-        if self.exp <= now {
-            return Err(TokenError::Expired(now.saturating_sub(self.exp)));
+        let validity = self.validity(principals);
+        if validity.end.seconds() <= now {
+            return Err(TokenError::Expired(now.saturating_sub(validity.end.seconds())));
         }
-        if self.iat > now.saturating_add(CLOCK_SKEW_SECONDS_MAX) {
+        if validity.start.seconds() > now.saturating_add(CLOCK_SKEW_SECONDS_MAX) {
             return Err(TokenError::NotYet);
         }
         self.actor_if_not_revoked(principals)
@@ -210,6 +229,7 @@ pub enum TokenError {
 pub struct VerifiedToken {
     claims: TokenClaims,
     actor: Actor,
+    expires_at: Timestamp,
 }
 
 impl VerifiedToken {
@@ -274,7 +294,7 @@ impl VerifiedToken {
     /// Returns the token's expiry time.
     #[must_use]
     pub fn expires_at(&self) -> Timestamp {
-        Timestamp(self.claims.exp.saturating_mul(1_000_000))
+        self.expires_at
     }
 }
 
@@ -341,7 +361,8 @@ impl TokenVerifier<'_> {
             return Err(TokenError::Audience { found: claims.aud, expected: expected.clone() });
         }
         let actor = claims.actor_if_valid(self.principals, now)?;
-        Ok(VerifiedToken { claims, actor })
+        let expires_at = claims.validity(self.principals).end;
+        Ok(VerifiedToken { claims, actor, expires_at })
     }
 }
 
@@ -461,6 +482,38 @@ mod tests {
         fn disable_and_enable(&mut self, who: &str) {
             self.config.principals.get_mut(&id(who)).expect("known").token_generation += 1;
         }
+    }
+
+    #[test]
+    fn a_token_from_before_a_step_back_keeps_its_lifetime() {
+        const HOUR: i64 = 3_600_000_000;
+        let actor = resolve_actor(&World::new().config, &id("user:dana")).expect("known");
+        let hours_of_validity = |issued_at: i64, epoch: u64, step_hours: i64| {
+            let step = writ_model::time::ClockSetBack {
+                epoch: Epoch(5),
+                from: Timestamp(step_hours * HOUR),
+                to: Timestamp(0),
+                wrong_since: Some(Timestamp(0)),
+            };
+            let config = EdgeConfig { clock_set_backs: vec![step], ..EdgeConfig::default() };
+
+            let issued_at = Timestamp(issued_at * HOUR);
+            let claims = TokenClaims::new(
+                &actor,
+                None,
+                Audience::Lake,
+                issued_at,
+                Timestamp(issued_at.0 + 10 * HOUR),
+                "j".into(),
+            );
+            let validity = TokenClaims { epoch: Epoch(epoch), ..claims }.validity(&config);
+            validity.start.0 / HOUR..validity.end.0 / HOUR
+        };
+
+        assert_eq!(hours_of_validity(8, 4, 8), 0..10, "issued while the clock was ahead");
+        assert_eq!(hours_of_validity(8, 5, 8), 8..18, "issued after the step");
+        assert_eq!(hours_of_validity(9_000, 4, 9_000), 0..10);
+        assert_eq!(hours_of_validity(-1, 4, 9_000), -1..9, "issued before a large error");
     }
 
     #[test]

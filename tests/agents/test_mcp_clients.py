@@ -184,6 +184,15 @@ def test_an_unambiguous_oauth_request_gets_a_token(dev, page, registered, at_con
     assert post(dev, token, "tools/list", {})[0] == 200
 
 
+def test_a_token_from_the_consent_page_is_no_database_password(dev, page):
+    client = OAuthClient(dev, page, REDIRECT)
+    token = client.exchange(client.consent())["access_token"]
+    assert post(dev, token, "tools/call", {"name": "query", "arguments": {"database": "shop", "sql": "SELECT 41 + 1"}})[0] == 200, "control"
+
+    refused = dev.run(["psql", "-X", f"postgresql://copilot:{token}@{dev.env['WRIT_EDGE']}/shop", "-c", "SELECT 1"], check=False)
+    assert "works only with the MCP server" in refused.stderr
+
+
 def test_the_consent_page_warns_if_the_client_sends_no_resource(dev, page):
     client, warning = OAuthClient(dev, page, REDIRECT), "did not name its MCP server"
     assert warning in page.request.get(client.consent_url(resource=None)).text()

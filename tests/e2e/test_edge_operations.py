@@ -237,7 +237,7 @@ def test_a_removed_edge_serves_nobody_until_it_joins_again(dev):
     assert dev.psql("DEVELOPER", "SELECT 'not shipped before the removal'") == "not shipped before the removal"
     dev.bring_back("control-plane")
     until("the edge to be heard", lambda: listed(dev)["state"] == "up to date")
-    dev.writ("edges", "remove", "edge-1", token="ADMIN")
+    dev.writ("edges", "remove", "edge-1", "--force", token="ADMIN")
 
     def is_out():
         status, text = readyz(dev)

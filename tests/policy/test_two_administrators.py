@@ -51,10 +51,10 @@ def test_a_policy_change_needs_approval_and_shows_its_diff_and_plan(dev, chromiu
     assert writ_json(dev, "policy", "history", token="ADMIN")[-1]["approved_by"] == ["user:dboris"]
 
 
-def test_unmasking_needs_approval_and_masking_again_does_not(dev):
+def test_unmasking_and_a_new_tag_need_approval(dev):
     dev.approved("databases", "classify", "shop", "public.customers.ssn", "--harmless")
     assert sees_ssn(dev)
-    dev.writ("databases", "classify", "shop", "public.customers.ssn", "--set", "pii.national_id", token="ADMIN")
+    dev.approved("databases", "classify", "shop", "public.customers.ssn", "--set", "pii.national_id")
     assert not sees_ssn(dev)
 
 

@@ -341,7 +341,7 @@ def operate_edges(page, site):
     [added] = edge_names(site) - {name}
     join(site("edge3"), ada.output(page.take("--replace", {"edge-1": added})[0]))
     assert edge_names(site) == {name, added}
-    ada.output(inline(page, "writ edges remove edge-1").replace("edge-1", added))
+    ada.output(inline(page, "writ edges remove edge-1").replace("edge-1", added) + " --force")
 
 
 def restore_control_plane(page, site):

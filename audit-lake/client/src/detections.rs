@@ -37,16 +37,33 @@ impl RunError {
 }
 
 impl LakeReader {
+    /// Returns the lake index of the last record that arrived at least `period` before the record `first`. The search starts
+    /// at the index `known`, an earlier result, so that it reads no older files.
+    pub async fn find_history_start(
+        &self,
+        first: u64,
+        period: DurationMs,
+        known: u64,
+    ) -> Result<u64, LakeError> {
+        let seconds = period.0 / 1_000;
+        let query = format!(
+            "SELECT max(lake_index) FROM records WHERE lake_index >= {known} AND lake_index < {first} \
+             AND received_at < (SELECT max(received_at) FROM records WHERE lake_index = {first}) - INTERVAL '{seconds} seconds'"
+        );
+        Ok(self.query_number(&query).await?.unwrap_or(known))
+    }
+
     /// Runs `rule` on the records in this range of lake indexes and returns its findings. A row
-    /// without a `time` counts as found at `now`.
+    /// without a `time` counts as found at `now`. `history_start` comes from [`Self::find_history_start`].
     pub async fn run_rule(
         &self,
         rule: &DetectionRule,
         records: &RangeInclusive<u64>,
+        history_start: u64,
         now: Timestamp,
     ) -> Result<Vec<Finding>, RunError> {
         let to_lake_error = |error: tokio_postgres::Error| LakeError(format_error(&error));
-        let query = rule.query_for_records(records);
+        let query = rule.query_for_records(records, history_start);
         let mut messages = pin!(self.client.simple_query_raw(&query).await.map_err(to_lake_error)?);
 
         // Rows are processed as they arrive, so a rule that returns too many is stopped early.

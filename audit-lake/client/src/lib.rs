@@ -10,14 +10,12 @@ mod tls;
 pub mod traffic;
 pub mod verification;
 
-use std::path::Path;
 use std::pin::pin;
 
 use futures::{TryFutureExt, TryStreamExt};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
 use tokio_util::task::AbortOnDropHandle;
-use writ_node::peer::PeerRole;
 use writ_node::{endpoints, error_chain};
 
 pub use proof::{RecordProof, SubtreeCache};
@@ -51,10 +49,10 @@ pub struct LakeConnection {
 }
 
 impl LakeConnection {
-    /// Logs in to the writer among the comma-separated `HOST:PORT` `addresses`. Its certificate must be from a CA in `ca_file`.
+    /// Logs in to the writer among the comma-separated `HOST:PORT` `addresses`. `tls` checks its certificate.
     pub async fn open(
         addresses: &str,
-        ca_file: &Path,
+        tls: &RustlsConnector,
         user: &str,
         token: &str,
         application_name: &str,
@@ -63,7 +61,7 @@ impl LakeConnection {
         for address in endpoints::split_urls(addresses) {
             attempts.push((
                 address.to_owned(),
-                Self::open_one(address, ca_file, user, token, application_name)
+                Self::open_one(address, tls, user, token, application_name)
                     .map_err(|LakeError(reason)| reason),
             ));
         }
@@ -72,19 +70,18 @@ impl LakeConnection {
 
     async fn open_one(
         address: &str,
-        ca_file: &Path,
+        tls: &RustlsConnector,
         user: &str,
         token: &str,
         application_name: &str,
     ) -> Result<Self> {
         let (host, port) = endpoints::split_host_and_port(address)
             .ok_or_else(|| LakeError(format!("invalid lake address `{address}`; use HOST:PORT")))?;
-        let tls = RustlsConnector::new(ca_file, PeerRole::Lake)?;
         let mut config = tokio_postgres::Config::new();
         config.host(host).port(port).ssl_mode(SslMode::Require).dbname("lake");
         config.user(user).password(token).application_name(application_name);
         let (client, socket) =
-            config.connect(tls).await.map_err(|error| LakeError(format_error(&error)))?;
+            config.connect(tls.clone()).await.map_err(|error| LakeError(format_error(&error)))?;
         Ok(Self {
             reader: LakeReader::new(client),
             address: address.to_owned(),

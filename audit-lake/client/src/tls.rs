@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
 use tokio_rustls::TlsConnector;
-use writ_node::peer::{self, PeerRole};
+use writ_node::peer::{self, ExpectedPeer};
 
 use crate::LakeError;
 
@@ -21,10 +21,10 @@ pub struct RustlsConnector(Arc<rustls::ClientConfig>);
 
 impl RustlsConnector {
     /// Creates a connector that trusts the certificates in the file `ca`.
-    pub fn new(ca: &Path, role: PeerRole) -> Result<Self, LakeError> {
+    pub fn new(ca: &Path, peer: impl Into<ExpectedPeer>) -> Result<Self, LakeError> {
         let file = |error: &dyn std::fmt::Display| LakeError(format!("{}: {error}", ca.display()));
         let pem = std::fs::read(ca).map_err(|error| file(&error))?;
-        let verifier = peer::build_verifier(&pem, role).map_err(|error| file(&error))?;
+        let verifier = peer::build_verifier(&pem, peer).map_err(|error| file(&error))?;
         let builder = peer::client_config_builder().map_err(|error| file(&error))?.dangerous();
         let config = builder.with_custom_certificate_verifier(verifier).with_no_client_auth();
         Ok(Self(Arc::new(config)))

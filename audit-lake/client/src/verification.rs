@@ -90,6 +90,9 @@ impl RecordVerifier {
                 if let RecordBody::Gap(gap) = &record.body {
                     self.report.gaps.push(format!("{}: {gap}", record.source));
                 }
+                if let RecordBody::ControlEvent(event) = &record.body {
+                    self.report.gaps.extend(event.gap_reason());
+                }
             }
         }
 

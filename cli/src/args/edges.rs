@@ -41,11 +41,14 @@ pub(crate) enum EdgesCommand {
     },
     /// Remove an edge or a lake
     ///
-    /// The node's sessions end, it stops serving clients, and the lake rejects its records from
-    /// then on.
+    /// An edge's sessions end, and the command waits until the lake has its records. The node then
+    /// stops serving clients, and the lake rejects its records.
     Remove {
         /// Name of the edge or lake, as shown by `writ edges list`
         node: String,
+        /// Remove an edge at once; the audit log then shows a gap
+        #[arg(long)]
+        force: bool,
     },
     /// Terminate one session and cancel its running statement
     Kill {

@@ -58,7 +58,7 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         crate::output::say!("You are {name}.");
     } else if saved_login.key.is_some() {
         crate::output::say!(
-            "You are {name}. This machine stays logged in for 90 days from its invitation."
+            "You are {name}. This machine's login key renews itself, and expires if it is not used for 60 days."
         );
     } else {
         let until = format_time(expires_at);

@@ -25,7 +25,7 @@ pub(crate) async fn run(
             drain(settings, edge, deadline, reason, wait).await
         }
         EdgesCommand::Resume { edge } => resume(settings, edge).await,
-        EdgesCommand::Remove { node } => remove(settings, node).await,
+        EdgesCommand::Remove { node, force } => remove(settings, node, force).await,
         EdgesCommand::Kill { session, reason } => sessions::kill(settings, &session, &reason).await,
     }
 }
@@ -129,8 +129,48 @@ async fn resume(settings: &ClientSettings, edge: String) -> Result<CommandOutcom
     Ok(CommandOutcome::Done)
 }
 
-async fn remove(settings: &ClientSettings, node: String) -> Result<CommandOutcome> {
+/// The longest wait for the last records of an edge that is being removed.
+const SHIPPING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Ends an edge's sessions, and waits until the lake has its records. Does nothing for another kind of node.
+async fn wait_for_last_records(admin: &mut client::AdminClient, name: &str) -> Result<()> {
+    let nodes = admin.list_edges(v1::Empty {}).await?.into_inner().edges;
+    let edge = nodes.into_iter().find(|it| it.id == name && it.kind() == v1::NodeKind::Edge);
+    let Some(edge) = edge.filter(|it| !it.has_shipped_all) else { return Ok(()) };
+
+    let way_out = "or add --force, which records a gap in the audit log";
+    if !edge.connected {
+        return Err(Failure::other(format!(
+            "{name} is not connected, and may have records that the lake lacks; start it, {way_out}"
+        )));
+    }
+
+    let drain = v1::DrainEdge {
+        id: name.to_owned(),
+        deadline_ms: 1,
+        reason: "it is being removed".to_owned(),
+    };
+    client::submit(admin, Command::DrainEdge(drain)).await?;
+    crate::output::print_note(&format!("waiting until the lake has the last records of {name}"));
+
+    let started = std::time::Instant::now();
+    while !draining_edge_status(admin, name).await?.has_shipped_all {
+        if started.elapsed() > SHIPPING_TIMEOUT {
+            return Err(Failure::other(format!(
+                "{name} is drained, but its last records have not reached the lake; try again once the lake runs, {way_out}"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn remove(settings: &ClientSettings, node: String, force: bool) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
+    if !force {
+        wait_for_last_records(&mut admin, &node).await?;
+    }
+
     let command = Command::RemoveEdge(v1::RemoveEdge { id: node.clone() });
     let reply = client::submit(&mut admin, command).await?;
     let text =

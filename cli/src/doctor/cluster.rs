@@ -77,7 +77,7 @@ pub(super) fn check_edges_and_lakes(report: &mut Report, reply: &v1::ListEdgesRe
         let id = &node.id;
         if !node.connected {
             let fix = format!(
-                "Start it, and check that it can reach the control plane. Only if its machine and data are gone for good, run `writ edges remove {id}`."
+                "Start it, and check that it can reach the control plane. Only if its machine and data are gone for good, run `writ edges remove --force {id}`."
             );
             report.fail(CHECK, format!("{id} is not connected"), fix);
         } else if node.epoch_rejected > 0 {
@@ -153,6 +153,7 @@ pub(super) fn check_clock_skew(
     }
     let local_ahead_ms = (local_now - status.now_micros) / 1_000;
     clocks.push(("this machine".to_owned(), local_ahead_ms));
+    clocks.push(("the event log".to_owned(), status.log_ahead_ms.try_into().unwrap_or(i64::MAX)));
 
     for (name, ahead_ms) in clocks {
         let skew_ms = ahead_ms.unsigned_abs();
@@ -172,7 +173,13 @@ pub(super) fn check_clock_skew(
         report.add(severity, CHECK, message, fix);
     }
 
-    report.pass_if_no_findings(CHECK, "all agree with the leader's");
+    let mut summary = "all agree with the leader's".to_owned();
+    if status.clock_set_back_ms > 0 {
+        let step = format_duration(status.clock_set_back_ms);
+        let when = format_ago(status.clock_set_back_at_micros, status.now_micros);
+        summary = format!("{summary}, which was set back by {step} {when}");
+    }
+    report.pass_if_no_findings(CHECK, summary);
 }
 
 /// Checks that the control plane's events and the edges' audit records reach the lake in time.
@@ -246,6 +253,14 @@ pub(super) fn check_manual_recovery_needed(report: &mut Report, status: &v1::Clu
             "a node has a newer configuration than the control plane, and gets no updates",
             fix,
         );
+    }
+
+    for (user, expires_at) in &status.expiring_logins {
+        let expiry = format_relative(*expires_at, status.now_micros);
+        let fix = format!(
+            "Ask {user} to run `writ login`, or to sign in to the console. That renews the key."
+        );
+        report.warn("login keys", format!("the login key of {user} expires {expiry}"), fix);
     }
 
     if status.two_administrators && status.administrators < 2 {

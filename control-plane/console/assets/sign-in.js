@@ -44,7 +44,7 @@
   }
 
   async function signIn({ principal, privateKey }, next) {
-    const claims = { purpose: "login", sub: principal, iat: Math.floor((Date.now() + clockOffsetMs) / 1000) };
+    const claims = { purpose: "login", sub: principal, iat: Math.floor((Date.now() + clockOffsetMs) / 1000), jti: crypto.randomUUID() };
     const signed = [{ alg: "EdDSA", kid: "login" }, claims].map((it) => base64url(utf8(JSON.stringify(it)))).join(".");
     await send({ kind: "proof", principal, proof: `${signed}.${base64url(await crypto.subtle.sign(ALGORITHM, privateKey, utf8(signed)))}` });
     location.replace(location.origin + next);

@@ -69,7 +69,7 @@ pub(crate) async fn show_invitation_form(
             @if let Some(session) = console.session_from_cookie(&headers) {
                 p.notice.warning { "You are signed in as " (PrincipalName(&session.principal)) ". An invitation can switch this browser to another account." }
             }
-            p.muted { "Accept only an invitation from your administrator, on a computer that you do not share. This browser can then sign you in for 90 days." }
+            p.muted { "Accept only an invitation from your administrator, on a computer that you do not share. This browser can then sign you in, until you have not done so for two or three months." }
             form #invitation .stack method="dialog" {
                 .field { label for="secret" { "Invitation" } input #secret name="invitation" type="password" required autocomplete="off"; }
                 button.primary { "Accept and sign in" }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_postgres::SimpleQueryRow;
-use writ_lake_client::{LakeConnection, LakeReader, columns};
+use writ_lake_client::{LakeConnection, LakeReader, RustlsConnector, columns};
+use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
 use crate::error::{PageError, PageResult};
@@ -91,13 +92,10 @@ impl SignedInUser {
         })?;
         let request = v1::IssueTokenRequest { audience: "lake".to_owned(), ..Default::default() };
         let login = self.control_plane_client().issue_token(request).await?.into_inner();
-        let opening = LakeConnection::open(
-            addresses,
-            &self.console.settings.ca_file,
-            &self.principal.id,
-            &login.token,
-            "writ console",
-        );
+        let tls = RustlsConnector::new(&self.console.settings.ca_file, PeerRole::Lake)
+            .map_err(PageError::lake_failure)?;
+        let opening =
+            LakeConnection::open(addresses, &tls, &self.principal.id, &login.token, "writ console");
         let lake = tokio::time::timeout(CONNECT_TIMEOUT, opening)
             .await
             .map_err(|_| PageError::lake_failure("the lake did not answer in time"))?;

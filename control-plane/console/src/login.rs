@@ -1,6 +1,7 @@
 //! Signing in and out, and the fresh login that a `@step_up` vote or a token for database clients needs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -33,6 +34,8 @@ const RETURN_PATH_BYTES_MAX: usize = 1_600;
 #[serde(default)]
 pub(crate) struct LoginQuery {
     next: String,
+    /// True if only a recent sign-in is enough.
+    recent: bool,
     provider: String,
     code: String,
     state: String,
@@ -77,13 +80,17 @@ pub(crate) fn take_issued_secret(user: &SignedInUser, headers: &HeaderMap) -> Op
     user.session.secret.lock().take_if(|it| cookie == Some(&it.step_up_cookie)).map(|it| it.secret)
 }
 
+/// Returns true if a session began in the last 15 minutes. A stolen cookie cannot start one.
+pub(crate) fn is_sign_in_recent(session: &BrowserSession) -> bool {
+    session.started_at.elapsed() <= Duration::from_mins(15)
+}
+
 /// Fails if the user signed in with a link or a login key, and not recently. The control plane checks the age of a single sign-on.
-pub(crate) fn check_link_sign_in_is_recent(session: &BrowserSession, now: i64) -> PageResult<()> {
-    const AGE_MAX: i64 = 15 * crate::view::time::MINUTE;
-    match session.provider.is_empty() && now - session.started_at.0 > AGE_MAX {
-        true => Err(old_sign_in_error()),
-        false => Ok(()),
+pub(crate) fn check_link_sign_in_is_recent(session: &BrowserSession) -> PageResult<()> {
+    if session.provider.is_empty() && !is_sign_in_recent(session) {
+        return Err(old_sign_in_error());
     }
+    Ok(())
 }
 
 fn old_sign_in_error() -> PageError {
@@ -118,8 +125,9 @@ pub(crate) async fn show_sign_in(
     headers: HeaderMap,
     Query(query): Query<LoginQuery>,
 ) -> PageResult<Response> {
-    let is_signed_in = console.session_from_cookie(&headers).is_some();
-    if is_signed_in {
+    let session = console.session_from_cookie(&headers);
+    let is_outdated = query.recent && session.as_ref().is_some_and(|it| !is_sign_in_recent(it));
+    if session.is_some() && !is_outdated {
         return Ok(redirect(&console, &query.next));
     }
 
@@ -130,6 +138,7 @@ pub(crate) async fn show_sign_in(
     let content = html! {
         .card.sign-in {
             h1 { "Sign in to Writ" }
+            @if is_outdated { p.notice { "Sign in again to continue. The next step needs a sign-in from the last 15 minutes." } }
             (browser_login::render_saved_logins(next_path))
             @for name in &providers {
                 @let sso_path = query_url("/login/sso", &[("provider", name), ("next", next_path)]);

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, header};
 use parking_lot::Mutex;
@@ -49,7 +50,8 @@ pub(crate) struct BrowserSession {
     pub(crate) provider: String,
     /// The token that every form of this session must contain.
     pub(crate) csrf: String,
-    pub(crate) started_at: Timestamp,
+    /// Not a time of the system clock, which can go back.
+    pub(crate) started_at: Instant,
     tokens: Arc<tokio::sync::Mutex<SessionTokens>>,
     pub(crate) lake: LakePool,
     /// The recent users of the tables in the request that was opened last.
@@ -63,8 +65,8 @@ pub(crate) struct BrowserSession {
 }
 
 impl BrowserSession {
-    fn is_unexpired(&self, now: Timestamp) -> bool {
-        now < self.started_at.plus(SESSION_LIFETIME)
+    fn is_unexpired(&self) -> bool {
+        self.started_at.elapsed() < Duration::from_millis(SESSION_LIFETIME.0)
     }
 
     /// Returns the user's token, and renews it first if that is due.
@@ -135,7 +137,7 @@ impl Console {
             principal: login.principal.clone(),
             provider,
             csrf,
-            started_at: now,
+            started_at: Instant::now(),
             tokens: Arc::new(SessionTokens::new(login, now).into()),
             lake: LakePool::default(),
             recent_users: Mutex::default(),
@@ -147,7 +149,7 @@ impl Console {
         };
 
         let mut sessions = self.sessions.0.lock();
-        sessions.retain(|_, other| other.is_unexpired(now));
+        sessions.retain(|_, other| other.is_unexpired());
 
         // A user who already has the maximum number of sessions loses the oldest.
         let user_sessions =
@@ -181,7 +183,7 @@ impl Console {
     /// Returns the session that the request's cookie names.
     pub(crate) fn session_from_cookie(&self, headers: &HeaderMap) -> Option<Arc<BrowserSession>> {
         let session = self.sessions.0.lock().get(&self.session_key(headers)?).cloned();
-        session.filter(|session| session.is_unexpired(self.now()))
+        session.filter(|session| session.is_unexpired())
     }
 
     /// Removes and returns the session that the request's cookie names.

@@ -85,6 +85,7 @@ pub mod approvals {
 /// The control plane's own nodes.
 pub mod cluster {
     pub use crate::command::cluster::ClusterCommand;
+    pub use crate::types::clock::STEP_BACK_TOLERANCE;
     pub use crate::types::cluster::ControlNodes;
 }
 

@@ -19,6 +19,9 @@ pub trait PersistentMapExt<K, V> {
     where
         V: Default;
 
+    /// Calls `change` on every value.
+    fn update_all(&mut self, change: impl FnMut(&mut V));
+
     /// Keeps only the entries for which `stays` returns true.
     fn retain(&mut self, stays: impl FnMut(&K, &V) -> bool);
 
@@ -40,6 +43,14 @@ impl<K: Ord + Clone, V: Clone> PersistentMapExt<K, V> for PersistentMap<K, V> {
         }
         if let Some(value) = self.get_mut(key) {
             change(value);
+        }
+    }
+
+    fn update_all(&mut self, mut change: impl FnMut(&mut V)) {
+        for key in self.clone().keys() {
+            if let Some(value) = self.get_mut(key) {
+                change(value);
+            }
         }
     }
 

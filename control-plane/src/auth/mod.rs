@@ -1,9 +1,9 @@
 //! Authenticates and authorizes each call as the table of operations says. Handlers only read the result.
 
 pub(crate) mod caller;
-pub(crate) mod login_limit;
 pub(crate) mod machine_proofs;
 pub(crate) mod nodes;
+pub(crate) mod rate_limits;
 
 use std::sync::Arc;
 

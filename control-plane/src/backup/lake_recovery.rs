@@ -202,7 +202,9 @@ pub(super) async fn recover_events(
     connector: &PeerConnector,
     lake: &LakeEndpoint,
 ) -> Result<Option<UnprovenEvents>, String> {
-    let channel = connector.lake_channel(&lake.address).await?;
+    // The backup may predate the lake's enrollment. The events are verified by their signatures.
+    let channel =
+        connector.lake_channel(&lake.address, &writ_node::peer::PeerRole::Lake.into()).await?;
     let mut ingest_client = IngestServiceClient::new(channel.clone());
     let mut log_client =
         ControlLogServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);

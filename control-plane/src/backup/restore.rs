@@ -182,7 +182,7 @@ fn replay_log(store: &Arc<RaftStore>, log: &Path) -> Result<Arc<ControlState>, B
 fn revoke_stale_access(store: &RaftStore, state: &ControlState, now: Timestamp) -> io::Result<()> {
     let submission = Submission {
         actor: ActorName::System,
-        at: now.max(state.log.at),
+        at: now.max(state.log.clock.at),
         command: Command::Fleet(fleet::FleetCommand::GoOnFromCopy),
     };
     let events = decide(state, &submission, &|_| Ok(())).map_err(io::Error::other)?;
@@ -220,7 +220,7 @@ pub async fn restore(
     let mut state = replay_log(&store, &log_dir)?;
 
     // The backup has no time of its own, and is at least as new as its last event.
-    let last_event_micros = state.log.at.0.try_into().unwrap_or_default();
+    let last_event_micros = state.log.clock.at.0.try_into().unwrap_or_default();
     let made_at = UNIX_EPOCH + Duration::from_micros(last_event_micros);
 
     // The keys and the log must belong to the same cluster.
@@ -263,7 +263,7 @@ pub async fn restore(
     Ok(RestoreSummary {
         cluster: state.cluster.clone(),
         last: state.last,
-        at: state.log.at,
+        at: state.log.clock.at,
         epoch: state.epoch,
         recovered_events: state.last.0 - last_in_backup.seq().0,
         unproven,

@@ -65,4 +65,41 @@ mod tests {
             DetectionRule::parse(&rule.file).expect("a valid rule");
         }
     }
+
+    /// The lake skips files only for a constant lower bound on `lake_index`.
+    #[test]
+    fn every_scan_of_a_built_in_rule_has_a_lower_bound() {
+        const TABLES: [&str; 8] = [
+            "access",
+            "approvals",
+            "control_events",
+            "facts",
+            "flows",
+            "records",
+            "server_sessions",
+            "statements",
+        ];
+        const BOUNDS: [&str; 4] = [
+            ">= :first_record",
+            ">= :history_record",
+            "BETWEEN :first_record",
+            "BETWEEN :history_record",
+        ];
+
+        for (name, text) in BUILT_IN_RULES {
+            for query in text.split("SELECT ") {
+                let words: Vec<&str> = query.split_whitespace().collect();
+                let is_scan = |pair: &&[&str]| {
+                    ["FROM", "JOIN"].contains(&pair[0]) && TABLES.contains(&pair[1])
+                };
+                let scans = words.windows(2).filter(is_scan).count();
+
+                let bounds: usize = BOUNDS
+                    .iter()
+                    .map(|it| query.matches(&format!("lake_index {it}")).count())
+                    .sum();
+                assert!(bounds >= scans, "{name}: SELECT {query}");
+            }
+        }
+    }
 }

@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use writ_lake_client::detections::RunError;
 use writ_lake_client::{LakeConnection, LakeError, LakeReader, columns};
+use writ_model::DurationMs;
 use writ_model::detection::{DetectionRule, Finding};
 
 use crate::lake_login::{LAKE_TIMEOUT, LakeLogin, timed_out};
@@ -17,8 +18,19 @@ use crate::lake_login::{LAKE_TIMEOUT, LakeLogin, timed_out};
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(30 * 60);
 /// The age up to which rules share one answer about the newest records.
 const POSITION_AGE_MAX: Duration = Duration::from_millis(900);
-/// The number of rules that run at once. Rules whose last run failed have one more place of their own.
-const CONCURRENT_RULES_MAX: usize = 2;
+/// The timeout of a search for the start of a rule's history. A new leader's first one reads the times of all older records.
+const HISTORY_SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of built-in rules that run at once.
+const CONCURRENT_BUILT_IN_RULES_MAX: usize = 2;
+
+/// The rules that wait for each other. One slow rule delays only those of its own queue.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum RuleQueue {
+    BuiltIn,
+    Added,
+    /// The rules whose last run failed.
+    Failing,
+}
 
 /// The records that the lake has.
 #[derive(Debug, Clone, Default)]
@@ -57,15 +69,15 @@ struct Outage {
 pub(crate) struct LakeAccess {
     login: LakeLogin,
     idle: Mutex<Vec<(Instant, LakeConnection)>>,
-    /// The places for healthy rules, and for failing ones.
-    places: [Semaphore; 2],
+    /// The places of each [`RuleQueue`].
+    places: [Semaphore; 3],
     position: tokio::sync::Mutex<PositionCache>,
     outage: Mutex<Option<Outage>>,
 }
 
 impl LakeAccess {
     pub(crate) fn new(login: LakeLogin) -> Self {
-        let places = [CONCURRENT_RULES_MAX, 1].map(Semaphore::new);
+        let places = [CONCURRENT_BUILT_IN_RULES_MAX, 1, 1].map(Semaphore::new);
         Self {
             login,
             idle: Default::default(),
@@ -136,18 +148,42 @@ impl LakeAccess {
         reply.await?.ok_or_else(timed_out)
     }
 
-    /// Runs a rule over some records. A rule that `has_failed` cannot delay the others.
+    /// See [`LakeReader::find_history_start`].
+    ///
+    /// [`LakeReader::find_history_start`]: writ_lake_client::LakeReader::find_history_start
+    pub(super) async fn find_history_start(
+        &self,
+        first: u64,
+        period: DurationMs,
+        known: u64,
+    ) -> Result<u64, LakeError> {
+        let reply = self.with_connection(HISTORY_SEARCH_TIMEOUT, async |it| {
+            it.find_history_start(first, period, known).await
+        });
+        reply.await?.ok_or_else(timed_out)
+    }
+
+    /// Runs a rule over some records, once its `queue` has a place.
     pub(super) async fn run_rule(
         &self,
         rule: &DetectionRule,
         records: &RangeInclusive<u64>,
-        has_failed: bool,
+        history_start: u64,
+        queue: RuleQueue,
     ) -> Result<Vec<Finding>, RunError> {
-        let [healthy, failing] = &self.places;
-        let _place = if has_failed { failing } else { healthy }.acquire().await;
+        let [built_in, added, failing] = &self.places;
+        let places = match queue {
+            RuleQueue::BuiltIn => built_in,
+            RuleQueue::Added => added,
+            RuleQueue::Failing => failing,
+        };
+        let _place = places.acquire().await;
+
         let timeout = Duration::from_millis(rule.timeout.0);
-        let now = (self.login.clock)();
-        let ran = self.with_connection(timeout, async |it| it.run_rule(rule, records, now).await);
+        let now = self.login.leader.now();
+        let ran = self.with_connection(timeout, async |it| {
+            it.run_rule(rule, records, history_start, now).await
+        });
         ran.await?.ok_or(RunError::TimedOut(rule.timeout))
     }
 

@@ -1,7 +1,7 @@
 //! The task that runs one rule at its interval.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use writ_control_core::monitoring::MonitoringCommand;
 use writ_control_core::monitoring::alerts::AlertSource;
@@ -10,7 +10,7 @@ use writ_lake_client::LakeError;
 use writ_lake_client::detections::RunError;
 use writ_model::detection::{DetectionRule, Finding};
 
-use super::lake::{LakeAccess, LakePosition};
+use super::lake::{LakeAccess, LakePosition, RuleQueue};
 use super::{Detector, LAKE_ALERTS, RuleStatus};
 
 /// The most records in one run. A rule that is far behind catches up in steps.
@@ -24,16 +24,35 @@ const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
 /// The number of failed attempts to reach the lake that raises an alert: five minutes with the built-in rules.
 const OUTAGE_ATTEMPTS_MAX: u32 = 10;
 
+/// The interval at which the start of a rule's history moves forward.
+const HISTORY_SEARCH_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
 pub(super) struct RuleTask {
     detector: Arc<Detector>,
     rule: DetectionRule,
+    /// The rule's queue while it does not fail.
+    queue: RuleQueue,
     records_per_run: u64,
     failures_in_a_row: u32,
+    /// The lake index at which the rule's history starts.
+    history_start: u64,
+    history_searched_at: Option<Instant>,
 }
 
 impl RuleTask {
     pub(super) fn new(detector: Arc<Detector>, rule: DetectionRule) -> Self {
-        Self { detector, rule, records_per_run: RECORDS_PER_RUN_MAX, failures_in_a_row: 0 }
+        let added = detector.leader.state().log.monitoring.detections.clone();
+        let is_added = added.files.iter().any(|file| file.name == rule.name);
+        let queue = if is_added { RuleQueue::Added } else { RuleQueue::BuiltIn };
+        Self {
+            detector,
+            rule,
+            queue,
+            records_per_run: RECORDS_PER_RUN_MAX,
+            failures_in_a_row: 0,
+            history_start: 0,
+            history_searched_at: None,
+        }
     }
 
     pub(super) async fn run(mut self) {
@@ -95,7 +114,9 @@ impl RuleTask {
             // Run one batch. If it is too much for the rule, the next batch is smaller.
             let batch_end = position.end.min(batch_start.saturating_add(self.records_per_run));
             let records = batch_start..=batch_end - 1;
-            let outcome = lake.run_rule(&self.rule, &records, is_retry).await;
+            let queue = if is_retry { RuleQueue::Failing } else { self.queue };
+            self.advance_history(lake, batch_start).await;
+            let outcome = lake.run_rule(&self.rule, &records, self.history_start, queue).await;
             if let Err(RunError::TooManyRows | RunError::TimedOut(_)) = outcome {
                 self.records_per_run = ((batch_end - batch_start) / SHRINK_FACTOR).max(1);
             }
@@ -131,6 +152,27 @@ impl RuleTask {
             status.progress.checked_at = now;
         });
         Ok(())
+    }
+
+    /// Moves the start of the history towards the run that begins at `first`, so that a run's cost does not grow with the
+    /// lake's age. If that fails, the rule only reads more.
+    async fn advance_history(&mut self, lake: &LakeAccess, first: u64) {
+        let Some(period) = self.rule.history else { return };
+        if self.history_start > first {
+            // The lake was rolled back.
+            self.history_start = 0;
+        } else if self.history_searched_at.is_some_and(|at| at.elapsed() < HISTORY_SEARCH_INTERVAL)
+        {
+            return;
+        }
+
+        self.history_searched_at = Some(Instant::now());
+        match lake.find_history_start(first, period, self.history_start).await {
+            Ok(start) => self.history_start = start,
+            Err(error) => {
+                tracing::warn!(rule = self.rule.name, %error, "could not find the start of a rule's history")
+            }
+        }
     }
 
     /// Returns the index of the first audit record that this detection rule has yet to examine, and

@@ -22,7 +22,6 @@ use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::trust::{ProviderSettings, Trust};
 use writ_control_core::{ActorName, Refusal};
 use writ_model::{Actor, AuthenticationFacts, DurationMs, PrincipalId, ProviderName, Timestamp};
-use writ_node::token;
 use writ_node::token::{Audience, TokenClaims};
 
 use crate::ids::IdGenerator;
@@ -219,7 +218,7 @@ impl FederationService {
             ..TokenClaims::new(actor, None, Audience::ControlPlane, now, expires_at, login)
         };
         let key = &self.keys.current_key_set().current.token;
-        let token = token::issue(&claims, &key.id, key.pkcs8.expose())
+        let token = crate::pki::tokens::sign_claims(key, &claims, self.leader.state().epoch)
             .map_err(|error| LoginError::Internal(error.to_string()))?;
         Ok(LoginToken { principal: claims.sub, token, expires_at })
     }

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::claims::Claims;
 use writ_model::config::PrincipalLookup;
-use writ_model::{Actor, AuthenticationFacts, DurationMs, PrincipalId, ProviderName, Timestamp};
+use writ_model::{
+    Actor, AuthenticationFacts, DurationMs, Epoch, PrincipalId, ProviderName, Timestamp,
+};
 
 use super::oidc::{OidcClient, ProviderTokens};
 use super::{FederationService, LoginError, LoginProgress, LoginToken};
@@ -30,6 +32,8 @@ struct RefreshGrant {
     /// The facts of the original login. A refresh is not an authentication.
     authentication: AuthenticationFacts,
     expires_at: Timestamp,
+    /// The epoch at the login. A later step back of the clock ends the grant (ADR 35).
+    epoch: Epoch,
     provider_token: RefreshToken,
     /// The expiry time of the newest token of this login.
     token_expires_at: Timestamp,
@@ -85,6 +89,7 @@ impl FederationService {
             login: login.to_owned(),
             authentication: authentication.clone(),
             expires_at: self.leader.now().plus(LOGIN_LIFETIME_MAX),
+            epoch: self.leader.state().epoch,
             provider_token,
             token_expires_at: self.leader.now().plus(self.token_valid),
             was_interrupted: false,
@@ -162,7 +167,9 @@ impl FederationService {
         &self,
         grant: &mut RefreshGrant,
     ) -> Result<LoginToken, LoginError> {
-        if grant.expires_at <= self.leader.now() {
+        let latest_set_back = self.leader.state().log.clock.set_backs.last().copied();
+        let predates_set_back = latest_set_back.is_some_and(|step| step.epoch > grant.epoch);
+        if predates_set_back || grant.expires_at <= self.leader.now() {
             return Err(login_ended_error());
         }
         let client = self.client_for_issuer(&grant.provider, &grant.issuer).await?;

@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use tonic::Status;
 use writ_control_core::{ControlState, EventHash, FleetNode};
 use writ_model::{
-    DelegationId, EdgeId, EnvironmentName, Epoch, PrincipalId, Timestamp, Usage, UsageCounter,
+    DelegationId, EdgeId, EnvironmentName, Epoch, EventSeq, PrincipalId, Timestamp, Usage,
+    UsageCounter,
 };
 use writ_node::NodeRemoval;
 use writ_node::usage::UsageTable;
@@ -61,6 +62,13 @@ struct ProcessReport {
 }
 
 impl ProcessReport {
+    /// Returns the event of the edge's drain, if it has no more sessions and the lake has all of its records.
+    fn completed_drain(&self) -> Option<EventSeq> {
+        let v1::EdgeHeartbeat { drain_event, sessions, unshipped_records, .. } = self.heartbeat;
+        (drain_event > 0 && sessions == 0 && unshipped_records == 0)
+            .then_some(EventSeq(drain_event))
+    }
+
     /// Merges the status reports of two processes that run under one node name. `self` is the
     /// report of the older process.
     ///
@@ -83,6 +91,8 @@ impl ProcessReport {
             mcp_url,
             now_micros,
             audit_lag_ms,
+            unshipped_records,
+            drain_event,
         } = newer.heartbeat.clone();
         let older = self.heartbeat;
 
@@ -102,6 +112,7 @@ impl ProcessReport {
                 spool_bytes: older.spool_bytes.saturating_add(spool_bytes),
                 held_statements: older.held_statements.saturating_add(held_statements),
                 draining: older.draining && draining,
+                drain_event: older.drain_event.min(drain_event),
                 diverged: if diverged.is_empty() { older.diverged } else { diverged },
                 // These come from the newer process, because new sessions go to it.
                 epoch,
@@ -113,6 +124,7 @@ impl ProcessReport {
                 mcp_url,
                 now_micros,
                 audit_lag_ms: older.audit_lag_ms.max(audit_lag_ms),
+                unshipped_records: older.unshipped_records.saturating_add(unshipped_records),
                 last_gap_micros: older.last_gap_micros.max(last_gap_micros),
             },
             last_seen: self.last_seen.max(newer.last_seen),
@@ -337,6 +349,11 @@ impl FleetTracker {
         recent.map(|(name, _)| name.clone()).collect()
     }
 
+    /// Returns the event of the drain that an edge's latest report shows as complete. The report can be old.
+    pub(crate) fn completed_drain(&self, name: &EdgeId) -> Option<EventSeq> {
+        self.reports.lock().get(name)?.merged_report().completed_drain()
+    }
+
     /// Returns the time of a node's last report, and the time of its last audit gap by its own clock.
     pub(crate) fn last_report_and_audit_gap_times(
         &self,
@@ -387,6 +404,7 @@ impl FleetTracker {
                 address: address.unwrap_or_default(),
                 clock_ahead_ms: report.clock_ahead_ms,
                 audit_lag_ms: report.heartbeat.audit_lag_ms,
+                has_shipped_all: drain.is_some_and(|it| report.completed_drain() == Some(it.event)),
                 kind: node_kind_to_proto(node.kind).into(),
                 environment: node.environment.as_ref().map(ToString::to_string).unwrap_or_default(),
                 connected: live.is_some_and(|live| !live.connections.is_empty()),

@@ -602,7 +602,8 @@ impl Subscription {
         }
         let message = match &node.drain {
             None => v1::Drain::default(),
-            Some(NodeDrain { started_by, deadline, reason }) => v1::Drain {
+            Some(NodeDrain { started_by, deadline, reason, event }) => v1::Drain {
+                event: event.0,
                 draining: true,
                 ends_in_ms: deadline.since(self.leader.now()).0,
                 ordered_by: started_by.to_string(),

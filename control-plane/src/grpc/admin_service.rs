@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 use writ_control_core::cluster::ClusterCommand;
+use writ_control_core::fleet::FleetCommand;
 use writ_control_core::identity::password::ServicePassword;
 use writ_control_core::{ActorName, Approval, Command, ControlState, identity};
 use writ_model::config::Environment;
@@ -55,7 +56,11 @@ impl AdminService for AdminRpcs {
         let vote_context =
             convert::VoteContext { follow_up, authenticated_at: caller.authenticated_at() };
         let plan = convert::policy_plan(request.get_ref());
-        let command = convert::parse_command(request.into_inner(), vote_context, &seal_password)?;
+        let mut command =
+            convert::parse_command(request.into_inner(), vote_context, &seal_password)?;
+        if let Command::Fleet(FleetCommand::RemoveNode { name, completed_drain }) = &mut command {
+            *completed_drain = self.fleet.completed_drain(name);
+        }
 
         // The reply reminds the caller to replace the credentials that a disabled principal held.
         // The id comes from the command, so that disabling a principal again repeats the reminders.
@@ -150,7 +155,7 @@ impl AdminService for AdminRpcs {
         &self,
         request: Request<v1::LogInRequest>,
     ) -> Result<Response<v1::LogInReply>, Status> {
-        self.log_in_with_key(request.get_ref()).map(Response::new)
+        self.log_in_with_key(request.get_ref()).await.map(Response::new)
     }
 
     async fn start_login(

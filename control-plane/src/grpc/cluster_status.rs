@@ -57,6 +57,10 @@ impl AdminHandler {
             state.log.diverged.clone().unwrap_or_default()
         };
 
+        let expiring = state.expiring_logins(self.leader.log_time()).into_iter();
+        let expiring_logins = expiring.map(|(id, at)| (id.to_string(), at.0)).collect();
+
+        let set_back = state.log.clock.set_backs.last();
         v1::ClusterStatusReply {
             node: metrics.id,
             rule_options: Some(rule_options),
@@ -76,6 +80,10 @@ impl AdminHandler {
             administrators: state.admins_able_to_log_in(self.leader.log_time()).count() as u64,
             level: state.log.level,
             now_micros: self.leader.now().0,
+            log_ahead_ms: state.log.clock.at.since(self.leader.now()).0,
+            clock_set_back_at_micros: set_back.map_or(0, |it| it.to.0),
+            clock_set_back_ms: set_back.map_or(0, |it| it.step().0),
+            expiring_logins,
             last_backup_micros: self.local.last_backup_micros(&self.leader),
             cluster: Some(self.local.cluster_address(&self.leader, &self.keys)),
             keys: Some(rotation::key_status(&self.leader, &self.keys, &self.fleet)),

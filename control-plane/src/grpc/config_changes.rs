@@ -17,6 +17,7 @@ use crate::auth::caller::Caller;
 use crate::convert::{parse_id, to_status};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::ids::{REQUEST, RequestId};
+use crate::leader::policy_trial::PolicyTrial;
 use crate::leader::{CommandOutcome, SubmitError};
 
 fn pending_approval_error(message: String, request: &str) -> Status {
@@ -115,6 +116,10 @@ impl AdminHandler {
         // The approvers of a policy change need a plan and a diff.
         if let Some(proposed) = unapproved.change.policies.clone() {
             unapproved.change.plan = self.choose_policy_plan(unapproved.digest, plan)?;
+            unapproved
+                .change
+                .actions
+                .extend(self.describe_lost_connections(proposed.clone()).await?);
             unapproved.change.diff = self.policy_diff(policies_in_force.to_vec(), proposed).await?;
         }
 
@@ -212,6 +217,21 @@ impl AdminHandler {
             decide(&self.leader.state(), &submission, &|_| Ok(())),
             Ok(_) | Err(Refusal::NeedsApproval(_))
         )
+    }
+
+    /// Returns a phrase for each set of principals that could no longer connect under the `proposed` policy.
+    async fn describe_lost_connections(
+        &self,
+        proposed: Vec<PolicyFile>,
+    ) -> Result<Vec<String>, Status> {
+        let state = self.leader.state();
+        let now = self.leader.now();
+        let describe = move || {
+            PolicyTrial::new(&state, &proposed, now).map(|it| it.describe_lost_connections())
+        };
+
+        let described = tokio::task::spawn_blocking(describe).await;
+        Ok(described.map_err(|error| Status::internal(error.to_string()))?.unwrap_or_default())
     }
 
     async fn policy_diff(

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use tonic::Status;
 use tonic::body::Body;
@@ -13,6 +14,7 @@ use tonic::codegen::{Service, http};
 use tonic::metadata::MetadataMap;
 use tonic::server::NamedService;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
+use writ_control_core::GROUP_ADMINS;
 use writ_node::unauthenticated::UnauthenticatedConnections;
 use writ_proto::v1::admin_service_server::AdminServiceServer;
 use writ_proto::v1::cluster_service_server::ClusterServiceServer;
@@ -20,6 +22,7 @@ use writ_proto::v1::console_service_server::ConsoleServiceServer;
 use writ_proto::v1::monitoring_service_server::MonitoringServiceServer;
 use writ_proto::v1::replication_service_server::ReplicationServiceServer;
 
+use crate::auth::rate_limits::CallLimits;
 use crate::auth::{Authenticator, PresentedCredentials, RequestSender};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::grpc::admin_service::AdminRpcs;
@@ -38,6 +41,7 @@ use crate::raft::ReplicationHandler;
 /// The handlers, which can be reached only through a [`CallGuard`].
 pub(crate) struct GuardedHandlers {
     pub(crate) authenticator: Authenticator,
+    pub(crate) limits: CallLimits,
     pub(crate) admin: Arc<AdminHandler>,
     pub(crate) cluster: Arc<ClusterHandler>,
     pub(crate) edges: Arc<EdgeHandler>,
@@ -48,7 +52,6 @@ pub(crate) struct GuardedHandlers {
 #[derive(Clone)]
 pub(crate) struct CallGuard {
     pub(crate) handlers: Arc<GuardedHandlers>,
-    pub(crate) login_limit: Arc<crate::auth::login_limit::LoginCallLimit>,
     pub(crate) forwarder: Arc<LeaderForwarder>,
     pub(crate) unauthenticated: Arc<UnauthenticatedConnections>,
 }
@@ -127,7 +130,7 @@ impl CallGuard {
             None => writ_node::client_address::current_http_client_ip(),
         };
         let Some(client_ip) = client_ip else { return Ok(()) };
-        self.login_limit.check_rate_limit(operation, client_ip, std::time::Instant::now())
+        self.handlers.limits.check_login_rate(operation, client_ip, Instant::now())
     }
 
     /// Lets the request's connection stay open if the request authenticates it. A delegation's
@@ -198,6 +201,24 @@ struct AuthorizingService {
 }
 
 impl AuthorizingService {
+    /// Returns the call's sender if it may make the call now.
+    async fn authorize(&self, presented: &PresentedCredentials) -> Result<RequestSender, Status> {
+        let GuardedHandlers { authenticator, limits, admin, .. } = &*self.handlers;
+        let sender = authenticator.authorize(self.operation, presented).await?;
+
+        if let RequestSender::Principal(caller) = &sender {
+            let is_administrator = admin.leader.state().is_member(caller.id(), &[GROUP_ADMINS]);
+            limits.check_principal_rate(
+                self.operation,
+                caller.id(),
+                caller.delegation().map(|it| &it.person),
+                is_administrator,
+                Instant::now(),
+            )?;
+        }
+        Ok(sender)
+    }
+
     fn dispatch(&self, request: http::Request<Body>) -> GrpcResponseFuture {
         let GuardedHandlers { admin, cluster, edges, replication, .. } = &*self.handlers;
         let bytes = self.size.bytes();
@@ -236,7 +257,7 @@ impl Service<http::Request<Body>> for AuthorizingService {
         let service = self.clone();
         let presented = presented_credentials(&request);
         Box::pin(async move {
-            match service.handlers.authenticator.authorize(service.operation, &presented).await {
+            match service.authorize(&presented).await {
                 Ok(sender) => {
                     request.extensions_mut().insert(sender);
                     service.dispatch(request).await

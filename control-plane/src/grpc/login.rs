@@ -2,10 +2,9 @@
 //! and that key logs the user in.
 
 use tonic::Status;
-use writ_control_core::identity::invitation::LOGIN_KEY_LIFETIME;
 use writ_control_core::{ActorName, Command, EventHash, identity, invitation_name};
 use writ_model::config::TokenKey;
-use writ_model::{DurationMs, PrincipalId, Timestamp};
+use writ_model::{DurationMs, PrincipalId};
 use writ_node::key_proof;
 use writ_node::key_proof::ProofPurpose;
 use writ_node::token::Audience;
@@ -88,10 +87,11 @@ impl AdminHandler {
         let by = ActorName::Principal(principal.clone());
         let command = Command::Identity(identity::IdentityCommand::UseInvitation { hash, key });
         self.leader.submit(by, command).await.map_err(|e| to_status(&e))?;
-        self.issue_login_token(&principal, self.leader.now().plus(LOGIN_KEY_LIFETIME))
+        self.issue_login_token(&principal)
     }
 
-    pub(crate) fn log_in_with_key(
+    /// Logs a user in with a proof of their key. The login is logged, so that no node accepts the proof again.
+    pub(crate) async fn log_in_with_key(
         &self,
         request: &v1::LogInRequest,
     ) -> Result<v1::LogInReply, Status> {
@@ -105,29 +105,39 @@ impl AdminHandler {
             let keys = [login.key.clone()];
             key_proof::verify(&request.proof, ProofPurpose::Login, &principal, &keys, now).is_ok()
         });
-        let ends = proven.map(|login| login.expires_at).ok_or_else(|| {
+        let invitation = proven.map(|login| login.invitation).ok_or_else(|| {
             Status::unauthenticated(format!(
                 "this machine has no valid login key for {principal}; ask an administrator for an invitation (`writ identities invite {principal}`)"
             ))
         })?;
-        self.issue_login_token(&principal, ends)
+
+        let proof = EventHash::digest(key_proof::signed_part(&request.proof).as_bytes());
+        let command =
+            Command::Identity(identity::IdentityCommand::UseLoginKey { invitation, proof });
+        let submitted = self.leader.submit(ActorName::Principal(principal.clone()), command).await;
+        submitted.map_err(|error| to_status(&error))?;
+        self.issue_login_token(&principal)
     }
 
     /// Issues a login token for the control plane. The user's other tokens derive from it and
-    /// expire with it. It expires at `ends`, the expiry of the login key, at the latest (C6).
-    fn issue_login_token(
-        &self,
-        principal: &PrincipalId,
-        ends: Timestamp,
-    ) -> Result<v1::LogInReply, Status> {
+    /// expire with it. It never outlasts the login key, which has at least 60 days left (C6).
+    fn issue_login_token(&self, principal: &PrincipalId) -> Result<v1::LogInReply, Status> {
         let now = self.leader.now();
         let state = self.leader.state();
         let actor = state
             .resolve_actor_chain(principal)
             .map_err(|e| Status::unauthenticated(e.to_string()))?;
-        let expires_at = now.plus(self.token_valid.min(TOKEN_LIFETIME_MAX)).min(ends);
-        let token = sign(&self.keys, &self.ids, &actor, Audience::ControlPlane, now, expires_at)
-            .map_err(|e| Status::internal(e.to_string()))?;
+        let expires_at = now.plus(self.token_valid.min(TOKEN_LIFETIME_MAX));
+        let token = sign(
+            &self.keys,
+            &self.ids,
+            &actor,
+            Audience::ControlPlane,
+            state.epoch,
+            now,
+            expires_at,
+        )
+        .map_err(|e| Status::internal(e.to_string()))?;
         Ok(v1::LogInReply {
             principal: principal.to_string(),
             token,

@@ -55,7 +55,7 @@ impl AdminHandler {
             given.token.expires_at > now && (all || state.can_manage_token(reader, given))
         };
         let wire = |given: &OutstandingToken| {
-            let OutstandingToken { token, issued_by, at } = given;
+            let OutstandingToken { token, issued_by, at, .. } = given;
             let IssuedToken { id, principal, audience, expires_at, delegation: _ } = token;
             v1::IssuedToken {
                 id: id.clone(),
@@ -183,12 +183,12 @@ impl AdminHandler {
         claims: &TokenClaims,
     ) -> Result<String, TokenError> {
         let keys = self.keys.current_key_set();
-        match claims.requested_by.is_some() && claims.sub.kind() == PrincipalKind::Service {
-            true => sign_claims(&keys.current.token, claims),
-            false => {
-                sign_claims(keys.token_key(caller.key_id()).ok_or(TokenError::Signature)?, claims)
-            }
-        }
+        let key = if claims.requested_by.is_some() && claims.sub.kind() == PrincipalKind::Service {
+            &keys.current.token
+        } else {
+            keys.token_key(caller.key_id()).ok_or(TokenError::Signature)?
+        };
+        sign_claims(key, claims, self.leader.state().epoch)
     }
 }
 

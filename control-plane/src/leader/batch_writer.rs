@@ -9,15 +9,17 @@ use std::time::Duration;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot, watch};
 use writ_control_core::approvals::ApprovalCommand;
+use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::{
     ActorName, Command, ControlState, Event, EventEnvelope, Refusal, Submission, chain_events,
     decide, identity,
 };
 use writ_model::EventSeq;
+use writ_model::Timestamp;
 use writ_model::config::PolicyFile;
+use writ_node::Clock;
 
 use crate::ids::split_dedup_key;
-use crate::leader::log_clock::LogClock;
 use crate::leader::outcome::{CommandOutcome, SubmitError};
 use crate::raft::feature_level::PeerFeatureLevel;
 use crate::raft::{
@@ -119,7 +121,7 @@ impl OutcomeLookup {
 pub(crate) struct BatchWriter {
     pub(crate) raft: Raft,
     pub(crate) state: watch::Receiver<Arc<ControlState>>,
-    pub(crate) clock: Arc<LogClock>,
+    pub(crate) clock: Clock,
     pub(crate) prepared: PreparedStateSlot,
     pub(crate) outcomes: OutcomeLookup,
     pub(crate) peer_level: PeerFeatureLevel,
@@ -201,7 +203,7 @@ fn reauthorize_retry(
 /// `remembered` has the outcomes of earlier commands, with which retries are answered.
 fn decide_batch(
     state: Arc<ControlState>,
-    clock: &LogClock,
+    clock: &Clock,
     remembered: &OutcomeLookup,
     peer_level: &PeerFeatureLevel,
     waiting: &mut VecDeque<QueuedCommand>,
@@ -213,7 +215,7 @@ fn decide_batch(
     let mut batch_bytes = 0;
     while batch_bytes < BATCH_BYTES_MAX {
         let Some(mut queued) = waiting.pop_front() else { break };
-        queued.submission.at = clock.time(decided.head.log.at);
+        queued.submission.at = decision_time(&queued.submission.command, clock(), &decided.head);
 
         // Count the leading commands that rely on nothing uncommitted. If they cause no events,
         // their answers stay valid even if the commit fails.
@@ -244,6 +246,15 @@ fn decide_batch(
     }
 
     decided
+}
+
+/// Returns the time at which `command` is decided. Only the command that records a step back of the clock can precede the
+/// latest event, so that what has expired stays expired.
+fn decision_time(command: &Command, now: Timestamp, state: &ControlState) -> Timestamp {
+    if matches!(command, Command::Cluster(ClusterCommand::SetClockBack { .. })) {
+        return now;
+    }
+    now.max(state.log.clock.at)
 }
 
 /// Returns true if neither `queued` nor any command before it can depend on the events or the

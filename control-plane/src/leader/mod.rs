@@ -2,8 +2,10 @@
 //! its events are durable and applied (C2, C3).
 
 pub(crate) mod batch_writer;
-mod log_clock;
+pub(crate) mod clock_watch;
+pub(crate) mod expiry_notices;
 mod outcome;
+pub(crate) mod policy_trial;
 mod refusal_alerts;
 pub(crate) mod refusal_log;
 
@@ -17,13 +19,14 @@ use writ_control_core::{
     ActorName, Command, ControlState, Refusal, RefusalKind, Submission, decide,
 };
 use writ_model::config::PolicyFile;
-use writ_model::{PrincipalId, Timestamp};
+use writ_model::{EdgeId, PrincipalId, Timestamp};
 use writ_node::Clock;
+use writ_node::peer::{EnrollmentCheck, ExpectedPeer, PeerRole};
 use writ_node::token::SignatureCache;
 
 use crate::ids::{REQUEST, RequestId};
 use crate::leader::batch_writer::{BatchWriter, OutcomeLookup, QueuedCommand};
-use crate::leader::log_clock::LogClock;
+use crate::leader::policy_trial::PolicyTrial;
 use crate::leader::refusal_alerts::UnattendedCommand;
 use crate::leader::refusal_log::{RefusalRateLimiter, truncate_reason};
 use crate::raft::cluster_view::{ClusterView, wait_until};
@@ -42,7 +45,6 @@ pub struct LeaderHandle {
     view: watch::Receiver<ClusterView>,
     state: watch::Receiver<Arc<ControlState>>,
     clock: Clock,
-    log_clock: Arc<LogClock>,
     check_policies: PolicyPort,
     /// Serializes policy compilation, which occupies a whole CPU core.
     compile_lock: tokio::sync::Mutex<()>,
@@ -57,7 +59,6 @@ impl LeaderHandle {
     pub fn start(node: RaftNode, clock: Clock, check_policies: PolicyPort) -> Self {
         let RaftNode { raft, state, prepared, last_unverified: _, dedup, peer_level, peers, store } =
             node;
-        let log_clock = Arc::new(LogClock::new(clock.clone()));
         let (queue, commands) = mpsc::channel(QUEUED_COMMANDS_MAX);
         let view = cluster_view::spawn_watcher(&raft, peers.clone());
 
@@ -66,7 +67,7 @@ impl LeaderHandle {
             peer_level,
             raft: raft.clone(),
             state: state.clone(),
-            clock: Arc::clone(&log_clock),
+            clock: clock.clone(),
             prepared,
             outcomes: OutcomeLookup { dedup, store },
         };
@@ -78,7 +79,6 @@ impl LeaderHandle {
             view,
             state,
             clock,
-            log_clock,
             check_policies,
             compile_lock: tokio::sync::Mutex::default(),
             queue,
@@ -134,6 +134,16 @@ impl LeaderHandle {
         self.state.clone()
     }
 
+    /// Returns the requirement that a server is a lake that is still enrolled. Its certificate can outlive its removal (C6).
+    pub(crate) fn enrolled_lake(&self) -> ExpectedPeer {
+        let state = self.watch_state();
+        let is_enrolled: EnrollmentCheck = Arc::new(move |peer, key| {
+            let Ok(name) = peer.name.parse::<EdgeId>() else { return false };
+            state.borrow().nodes.get(&name).is_some_and(|node| node.key.0 == *key)
+        });
+        ExpectedPeer::require_enrolled(PeerRole::Lake, is_enrolled)
+    }
+
     /// Returns the Raft handle.
     #[must_use]
     pub fn raft(&self) -> &Raft {
@@ -147,10 +157,10 @@ impl LeaderHandle {
     }
 
     /// Returns the time at which commands are decided. Use it for every comparison with timestamps
-    /// from the log.
+    /// from the log. It is the system clock's time, unless that has just gone back.
     #[must_use]
     pub fn log_time(&self) -> Timestamp {
-        self.log_clock.time(self.state.borrow().log.at)
+        self.now().max(self.state.borrow().log.clock.at)
     }
 
     /// Decides `command` and returns once its events are durable. If a principal is refused for
@@ -300,7 +310,7 @@ impl LeaderHandle {
         Ok(outcome)
     }
 
-    /// Checks that the policies in a command compile. This can take seconds, so it happens before
+    /// Checks that the policies in a command compile, and can be evaluated. This can take seconds, so it happens before
     /// the command is queued and delays no other command. The result is one of:
     ///
     /// - `Ok(None)`: the command has no policies.
@@ -336,7 +346,13 @@ impl LeaderHandle {
         let _compile_guard = self.compile_lock.lock().await;
         let check = Arc::clone(&self.check_policies);
         let files = command.files().to_vec();
-        let checked = tokio::task::spawn_blocking(move || check(&files)).await;
+        let state = self.state();
+        let now = self.now();
+        let checked = tokio::task::spawn_blocking(move || {
+            check(&files)?;
+            PolicyTrial::new(&state, &files, now).map_or(Ok(()), |trial| trial.check_evaluation())
+        })
+        .await;
         Ok(Some(checked.unwrap_or_else(|_| Err("the policy compiler crashed".to_owned()))))
     }
 }

@@ -79,7 +79,7 @@ impl RefusalRateLimiter {
         // Find the sender's window, and restart it if it has ended.
         let new_window = || RefusalWindow { started_at: at, recorded_count: 0, suppressed: 0 };
         let window = windows.entry(who.to_owned()).or_insert_with(new_window);
-        if window.started_at.plus(RATE_LIMIT_WINDOW) <= at {
+        if !(window.started_at..window.started_at.plus(RATE_LIMIT_WINDOW)).contains(&at) {
             window.started_at = at;
             window.recorded_count = 0;
         }

@@ -3,6 +3,8 @@
 //!
 //! A task reads the log after its channel's cursor, delivers each message, and then advances the
 //! cursor. A failover between those steps repeats messages, with the same ids.
+//!
+//! Urgent messages are delivered ahead of the cursor, so that nobody can delay one by filling the channel.
 
 mod address;
 mod alerts;
@@ -19,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use writ_control_core::notifications::message::Notification;
 use writ_control_core::notifications::{Channel, ChannelKind, NotificationCommand};
@@ -226,14 +229,49 @@ impl Notifier {
             }
             _ => None,
         };
+
+        let urgent_cursor = watch::Sender::new(delivered);
         loop {
-            let Err(error) = self.deliver_from_cursor(&channel, &mut delivered).await;
+            let Err(error) = tokio::select! {
+                outcome = self.deliver_urgent(&channel, &urgent_cursor) => outcome,
+                outcome = self.deliver_from_cursor(&channel, &mut delivered, urgent_cursor.subscribe()) => outcome,
+            };
             tracing::warn!(channel = %channel.name, %error, "notifications were interrupted");
             tokio::time::sleep(LOG_READ_RETRY_DELAY).await;
         }
     }
 
-    /// Follows the event log, and sends the notifications that each event causes on `channel`.
+    /// Follows the event log, and sends the notifications of urgent events. `cursor` is the last event that it has examined.
+    /// Returns only on an error.
+    async fn deliver_urgent(
+        &self,
+        channel: &Channel,
+        cursor: &watch::Sender<EventSeq>,
+    ) -> Result<Infallible, String> {
+        let mut changes = self.leader.watch_state();
+        let mut progress = DeliveryProgress::default();
+
+        loop {
+            let examined = *cursor.borrow();
+            let last = changes
+                .wait_for(|state| state.last > examined)
+                .await
+                .map_err(|e| e.to_string())?
+                .last;
+            let page = self.read_page_after(examined).await?;
+
+            for envelope in page.iter().take_while(|envelope| envelope.seq <= last) {
+                if envelope.event.is_urgent() {
+                    for delivery in plan_deliveries(&self.leader.state(), channel, envelope) {
+                        self.deliver_with_retry(channel, &delivery, envelope, &mut progress).await;
+                    }
+                }
+                cursor.send_replace(envelope.seq);
+            }
+        }
+    }
+
+    /// Follows the `urgent_cursor`, and sends the other notifications that each event causes on `channel`.
     /// Returns only on an error.
     ///
     /// `delivered` is the cursor: the last event that has been handled. It advances with each
@@ -242,27 +280,28 @@ impl Notifier {
         &self,
         channel: &Channel,
         delivered: &mut EventSeq,
+        mut urgent_cursor: watch::Receiver<EventSeq>,
     ) -> Result<Infallible, String> {
-        let mut changes = self.leader.watch_state();
         let mut saved_cursor = *delivered;
         let mut progress = DeliveryProgress::default();
 
         loop {
             // Wait for new events, then read a page of them.
-            let state = match changes.wait_for(|state| state.last > *delivered).await {
-                Ok(state) => Arc::clone(&state),
-                Err(error) => return Err(error.to_string()),
-            };
+            let last = *urgent_cursor
+                .wait_for(|last| *last > *delivered)
+                .await
+                .map_err(|e| e.to_string())?;
             let page = self.read_page_after(*delivered).await?;
 
             // Deliver the messages of each event, in the order of the log.
             let mut has_sent = false;
-            for envelope in page.iter().take_while(|envelope| envelope.seq <= state.last) {
-                // Use the latest state and not `state`. An earlier event of this page may have
-                // posted a Slack message, which this event must update instead of posting again.
-                let deliveries = plan_deliveries(&self.leader.state(), channel, envelope);
-                for delivery in deliveries {
-                    self.deliver_with_retry(channel, &delivery, envelope, &mut progress).await;
+            for envelope in page.iter().take_while(|envelope| envelope.seq <= last) {
+                // An earlier event of this page may have posted a Slack message, which this event must update
+                // instead of posting again. Each therefore gets the latest state.
+                for delivery in plan_deliveries(&self.leader.state(), channel, envelope) {
+                    if !envelope.event.is_urgent() {
+                        self.deliver_with_retry(channel, &delivery, envelope, &mut progress).await;
+                    }
                     has_sent = true;
                 }
                 *delivered = envelope.seq;

@@ -5,4 +5,4 @@ mod terms;
 
 pub(crate) use table::{APPROVAL_READERS, READERS};
 pub use table::{OPERATIONS, find};
-pub use terms::{Credential, HttpRoute, Operation, Routing, SizeLimit};
+pub use terms::{Credential, HttpRoute, Operation, RateLimit, Routing, SizeLimit};

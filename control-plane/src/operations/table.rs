@@ -7,6 +7,7 @@ use super::terms::Credential::{
     ControlNode, Edge, InMessage, Machine, Node, Public, ScimToken, Token, TokenOrDelegation,
     TokenOrMachine,
 };
+use super::terms::RateLimit::{Changes, Reads};
 use super::terms::Routing::{Leader, LeaderOrLocal, LeaderStream, Local};
 use super::terms::SizeLimit::{Large, Medium, Small};
 use super::terms::{Credential, HttpRoute, Operation};
@@ -34,6 +35,7 @@ const fn admin_rpc(
         credential,
         groups,
         size: Small,
+        rate: Reads,
         routing: Leader,
         routes: &[],
     }
@@ -87,7 +89,7 @@ pub fn find(path: &str) -> Option<&'static Operation> {
 #[rustfmt::skip]
 pub static OPERATIONS: &[Operation] = &[
     // Configuration. `decide` authorizes each command.
-    admin_rpc("Submit", Token, ANY_GROUP).with_size_limit(Medium).with_http_routes(&[
+    admin_rpc("Submit", Token, ANY_GROUP).with_rate_limit(Changes).with_size_limit(Medium).with_http_routes(&[
         route("POST", "/principals", "add_principal", "Add a user, a service or an agent. For `admins`.")
             .with_request_field("add_principal.principal"),
         route("POST", "/principals/{id}/disable", "disable_principal", "Disable a principal and end its sessions. For `admins`.")
@@ -124,13 +126,13 @@ pub static OPERATIONS: &[Operation] = &[
             .with_request_field("confirm_approval"),
         route("POST", "/approvals/{id}/revoke", "revoke_approval", "Revoke an approval, and stop what runs under it.")
             .with_request_field("revoke_approval"),
-        route("DELETE", "/edges/{id}", "remove_edge", "Remove an edge or a lake. For `admins`.").with_request_field("remove_edge"),
+        route("DELETE", "/edges/{id}", "remove_edge", "Remove an edge or a lake. Unless the edge `has_shipped_all`, this records a gap. For `admins`.").with_request_field("remove_edge"),
         route("POST", "/edges/{id}/drain", "drain_edge", "Stop an edge from accepting sessions. For `admins`.")
             .with_request_field("drain_edge"),
         route("POST", "/edges/{id}/resume", "resume_edge", "Let a drained edge accept sessions. For `admins`.")
             .with_request_field("resume_edge"),
     ]),
-    admin_rpc("Apply", Token, ADMINS).with_size_limit(Medium).with_http_routes(&[
+    admin_rpc("Apply", Token, ADMINS).with_rate_limit(Changes).with_size_limit(Medium).with_http_routes(&[
         route("POST", "/changes", "apply_changes", "Make several changes at once, or none of them."),
     ]),
     admin_rpc("ListEnvironments", Token, ANY_GROUP).with_http_routes(&[
@@ -178,13 +180,13 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("ListTokens", Token, ANY_GROUP).with_http_routes(&[
         route("GET", "/tokens", "list_tokens", "List the valid tokens of agents and services.").with_pagination("tokens", &["id"]),
     ]),
-    admin_rpc("StartDelegation", Token, ANY_GROUP).with_http_routes(&[
+    admin_rpc("StartDelegation", Token, ANY_GROUP).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/delegations", "start_delegation", "Let an agent act for you, or start a run of a job."),
     ]),
     admin_rpc("ListDelegations", TokenOrDelegation, ANY_GROUP).with_http_routes(&[
         route("GET", "/delegations", "list_delegations", "List the running delegations.").with_pagination("delegations", &["id"]),
     ]),
-    admin_rpc("Invite", TokenOrMachine(ControlPlaneMachine), ADMINS).with_http_routes(&[
+    admin_rpc("Invite", TokenOrMachine(ControlPlaneMachine), ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/invitations", "invite", "Invite a user."),
     ]),
     admin_rpc("UseInvitation", InMessage, NO_GROUPS),
@@ -202,14 +204,14 @@ pub static OPERATIONS: &[Operation] = &[
     console_rpc("IssueConnectionToken"),
     console_rpc("IssueSlackCode"),
     console_rpc("ShowSlackLink"),
-    console_rpc("RemoveSlackLink"),
+    console_rpc("RemoveSlackLink").with_rate_limit(Changes),
     console_rpc("RunQuery").with_routing(LeaderStream),
     admin_rpc("Scim", ScimToken, NO_GROUPS).with_size_limit(Medium),
     admin_rpc("ListTrusts", Token, Some(&READERS)).with_http_routes(&[
         route("GET", "/federation", "list_federation_settings", "List providers, mappings, SCIM tokens and workload rules.")
             .with_pagination("settings", &[]),
     ]),
-    admin_rpc("ChangeTrust", Token, ADMINS).with_http_routes(&[
+    admin_rpc("ChangeTrust", Token, ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/identity-providers", "add_provider", "Add or replace an identity provider.").with_request_field("add.provider"),
         route("DELETE", "/identity-providers/{name}", "remove_provider", "Remove an identity provider.").with_request_field("remove_provider"),
         route("POST", "/scim-tokens", "add_scim_token", "Set a provider's SCIM token by its hash.").with_request_field("add.scim_token"),
@@ -232,31 +234,31 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("WatchApprovals", Token, ANY_GROUP).with_http_routes(&[
         route("GET", "/approval-updates", "watch_approvals", "Stream the pending requests, and then each change."),
     ]),
-    admin_rpc("RequestAccess", Token, ANY_GROUP).with_http_routes(&[
+    admin_rpc("RequestAccess", Token, ANY_GROUP).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/access-requests", "request_access", "Request temporary membership of a group."),
     ]),
-    admin_rpc("RequestDeployment", Token, ANY_GROUP).with_http_routes(&[
+    admin_rpc("RequestDeployment", Token, ANY_GROUP).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/deployments", "request_deployment", "Request approval for a run of a migration tool."),
     ]),
     admin_rpc("RunDeployment", Token, ANY_GROUP).with_http_routes(&[
         route("POST", "/deployments/{id}/run", "run_deployment", "Start, keep alive or end a deployment. Repeat it within a minute."),
     ]),
-    admin_rpc("ObserveService", Token, ADMINS).with_http_routes(&[
+    admin_rpc("ObserveService", Token, ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/principals/{service}/observe", "observe_service", "Request observe mode for a service."),
     ]),
     admin_rpc("ListChannels", Token, Some(&READERS)).with_http_routes(&[
         route("GET", "/channels", "list_channels", "List the notification channels.").with_pagination("channels", &["name"]),
     ]),
-    admin_rpc("AddChannel", Token, ADMINS).with_http_routes(&[
+    admin_rpc("AddChannel", Token, ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/channels", "add_channel", "Add a notification channel."),
     ]),
-    admin_rpc("RemoveChannel", Token, ADMINS).with_http_routes(&[
+    admin_rpc("RemoveChannel", Token, ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("DELETE", "/channels/{name}", "remove_channel", "Remove a notification channel."),
     ]),
     admin_rpc("ShowChannelSecret", Token, ADMINS).with_http_routes(&[
         route("GET", "/channels/{name}/secret", "get_channel_secret", "Get the signing key that Writ generated for your webhook."),
     ]),
-    admin_rpc("TestChannel", Token, ADMINS).with_http_routes(&[
+    admin_rpc("TestChannel", Token, ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/channels/{name}/test", "test_channel", "Send a test message."),
     ]),
 
@@ -264,16 +266,16 @@ pub static OPERATIONS: &[Operation] = &[
     monitoring_rpc("ShowDisclosureIndex", Some(&READERS)).with_http_routes(&[
         route("GET", "/disclosure-index", "get_disclosure_index", "Get the tags and services that the disclosure index covers."),
     ]),
-    monitoring_rpc("SetDisclosureIndex", ADMINS).with_http_routes(&[
+    monitoring_rpc("SetDisclosureIndex", ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("PUT", "/disclosure-index", "set_disclosure_index", "Select the tags and services that the disclosure index covers."),
     ]),
-    monitoring_rpc("StartDisclosureSearch", ANY_GROUP).with_http_routes(&[
+    monitoring_rpc("StartDisclosureSearch", ANY_GROUP).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/disclosure-searches", "start_disclosure_search", "Record a search, and get the digests of its values. For auditors."),
     ]),
     monitoring_rpc("ListDetections", Some(&READERS)).with_http_routes(&[
         route("GET", "/detections", "list_detections", "List the detection rules and their state.").with_pagination("detections", &["name"]),
     ]),
-    monitoring_rpc("SetDetections", ADMINS).with_size_limit(Medium).with_http_routes(&[
+    monitoring_rpc("SetDetections", ADMINS).with_rate_limit(Changes).with_size_limit(Medium).with_http_routes(&[
         route("POST", "/detections", "set_detections", "Replace the added detection rules, or the list of disabled ones."),
     ]),
     monitoring_rpc("ListAlerts", Some(&READERS)).with_http_routes(&[
@@ -282,7 +284,7 @@ pub static OPERATIONS: &[Operation] = &[
     monitoring_rpc("ShowAlert", Some(&READERS)).with_http_routes(&[
         route("GET", "/alerts/{number}", "get_alert", "Get one alert."),
     ]),
-    monitoring_rpc("CloseAlert", Some(&READERS)).with_http_routes(&[
+    monitoring_rpc("CloseAlert", Some(&READERS)).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/alerts/{number}/close", "close_alert", "Close an alert with a reason. For a person that it is not about."),
     ]),
 
@@ -290,18 +292,18 @@ pub static OPERATIONS: &[Operation] = &[
     monitoring_rpc("ListReviews", ANY_GROUP).with_http_routes(&[
         route("GET", "/reviews", "list_reviews", "List the memberships under review that you can see.").with_pagination("items", &["group", "principal"]),
     ]),
-    monitoring_rpc("StartReview", ADMINS).with_http_routes(&[
+    monitoring_rpc("StartReview", ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/reviews", "start_review", "Start an access review of all guarded memberships."),
     ]),
-    monitoring_rpc("DecideMembership", ANY_GROUP).with_http_routes(&[
+    monitoring_rpc("DecideMembership", ANY_GROUP).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/reviews/{group}/{principal}", "decide_membership", "Keep or remove a membership. For its reviewers."),
     ]),
-    monitoring_rpc("SetReviewSettings", ADMINS).with_http_routes(&[
+    monitoring_rpc("SetReviewSettings", ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("PUT", "/review-settings", "set_review_settings", "Replace the schedule and the reviewers of access reviews."),
     ]),
 
     // The fleet and the cluster.
-    admin_rpc("IssueJoinToken", Token, ADMINS).with_http_routes(&[
+    admin_rpc("IssueJoinToken", Token, ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/join-tokens", "issue_join_token", "Issue a join token for an edge or a lake."),
     ]),
     admin_rpc("ListEdges", Token, Some(&APPROVAL_READERS)).with_http_routes(&[
@@ -310,7 +312,7 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("ListSessions", Token, ANY_GROUP).with_http_routes(&[
         route("GET", "/sessions", "list_sessions", "List the open sessions that you can see, by edge.").with_pagination("edges", &["edge"]),
     ]),
-    admin_rpc("KillSession", Token, ANY_GROUP).with_http_routes(&[
+    admin_rpc("KillSession", Token, ANY_GROUP).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/sessions/{session}/kill", "kill_session", "End a session."),
     ]),
     admin_rpc("ClusterStatus", Token, Some(&READERS)).with_routing(LeaderOrLocal).with_http_routes(&[
@@ -336,7 +338,7 @@ pub static OPERATIONS: &[Operation] = &[
     cluster_rpc("FinalizeUpgrade", Token, ADMINS).with_http_routes(&[
         route("POST", "/cluster/finalize", "finalize_upgrade", "Finalize an upgrade."),
     ]),
-    cluster_rpc("RotateKeys", Token, ADMINS).with_http_routes(&[
+    cluster_rpc("RotateKeys", Token, ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/cluster/keys/rotate", "rotate_keys", "Rotate the cluster's keys."),
     ]),
     cluster_rpc("RetireKeys", Token, ADMINS).with_http_routes(&[

@@ -1,5 +1,7 @@
 //! The columns of the table of operations.
 
+use std::time::Duration;
+
 use writ_control_core::policy::POLICY_BYTES_MAX;
 use writ_node::key_proof::ProofPurpose;
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
@@ -52,6 +54,26 @@ impl SizeLimit {
     }
 }
 
+/// How often one principal may make a call. Administrators may make ten times as many.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RateLimit {
+    /// For a call that usually adds nothing to the event log.
+    Reads,
+    /// For a call with which a principal can add events.
+    Changes,
+}
+
+impl RateLimit {
+    /// Returns the number of calls that can be made at once, and the time after which one more can be made.
+    #[must_use]
+    pub const fn burst_and_interval(self) -> (u32, Duration) {
+        match self {
+            Self::Reads => (2_000, Duration::from_millis(10)),
+            Self::Changes => (200, Duration::from_secs(2)),
+        }
+    }
+}
+
 /// The node that answers a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Routing {
@@ -78,6 +100,8 @@ pub struct Operation {
     pub groups: Option<&'static [&'static str]>,
     /// The largest request.
     pub size: SizeLimit,
+    /// The limit on the calls of each principal.
+    pub rate: RateLimit,
     /// The node that answers.
     pub routing: Routing,
     /// The routes of the JSON API that make this call.
@@ -93,6 +117,10 @@ impl Operation {
 
     pub(super) const fn with_size_limit(self, size: SizeLimit) -> Self {
         Self { size, ..self }
+    }
+
+    pub(super) const fn with_rate_limit(self, rate: RateLimit) -> Self {
+        Self { rate, ..self }
     }
 
     pub(super) const fn with_routing(self, routing: Routing) -> Self {

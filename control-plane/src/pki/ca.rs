@@ -20,8 +20,8 @@ use crate::ids::RandomSource;
 /// Clients see this certificate, so it must outlast a control plane outage of days. Removing a node
 /// does not rely on expiry: the control plane and the lakes check the node's key.
 pub const EDGE_CERTIFICATE_LIFETIME: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
-/// Lifetime of a lake's certificate. Edges are not told when a lake is removed, so a copy of its
-/// key could receive their records until the certificate expires.
+/// Lifetime of a lake's certificate. Auditors' clients are not told when a lake is removed, so they
+/// trust a copy of its key until the certificate expires.
 pub const LAKE_CERTIFICATE_LIFETIME: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 /// Lifetime of the control plane's own certificate.
 pub const OWN_CERTIFICATE_LIFETIME: DurationMs = DurationMs::from_seconds(24 * 60 * 60);

@@ -1,6 +1,6 @@
 //! Signs tokens.
 
-use writ_model::{Actor, DurationMs, Timestamp};
+use writ_model::{Actor, DurationMs, Epoch, Timestamp};
 use writ_node::token;
 use writ_node::token::{Audience, TokenClaims, TokenError};
 
@@ -11,19 +11,25 @@ use crate::pki::keys::ControlPlaneKeys;
 /// Maximum lifetime of a token.
 pub const TOKEN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
-/// Signs a token that `actor` requested for itself.
+/// Signs a token that `actor` requested for itself in `epoch`.
 pub(crate) fn sign(
     keys: &ControlPlaneKeys,
     ids: &IdGenerator,
     actor: &Actor,
     audience: Audience,
+    epoch: Epoch,
     now: Timestamp,
     expires_at: Timestamp,
 ) -> Result<String, TokenError> {
     let claims = TokenClaims::new(actor, None, audience, now, expires_at, ids.new_id("tok", now));
-    sign_claims(&keys.current_key_set().current.token, &claims)
+    sign_claims(&keys.current_key_set().current.token, &claims, epoch)
 }
 
-pub(crate) fn sign_claims(key: &SigningKey, claims: &TokenClaims) -> Result<String, TokenError> {
-    token::issue(claims, &key.id, key.pkcs8.expose())
+/// Signs `claims` as issued in `epoch`.
+pub(crate) fn sign_claims(
+    key: &SigningKey,
+    claims: &TokenClaims,
+    epoch: Epoch,
+) -> Result<String, TokenError> {
+    token::issue(&TokenClaims { epoch, ..claims.clone() }, &key.id, key.pkcs8.expose())
 }

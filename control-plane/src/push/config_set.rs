@@ -8,10 +8,12 @@ use bytes::Bytes;
 use prost::Message;
 use writ_control_core::identity::password::ServicePasswords;
 use writ_control_core::{ControlState, EventHash};
-use writ_model::config::{EdgeConfig, EnrolledNode};
+use writ_model::config::{ColumnClassification, EdgeConfig, EnrolledNode};
 use writ_model::disclosure::DisclosureIndex;
+use writ_model::time::ClockSetBack;
 use writ_model::{DurationMs, EnvironmentName, Epoch, PrincipalId, Timestamp};
 use writ_node::config_store::{VerifiedEpoch, root_hash_from_digests, sign_epoch_statement};
+use writ_proto::session_credentials::fnv1a_hash;
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::resource::Kind;
@@ -28,6 +30,9 @@ const SIGNATURE_AGE_MAX: DurationMs = DurationMs::from_seconds(30);
 const DELTA_HISTORY_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of deltas kept: half an hour at one change per second.
 const DELTAS_MAX: usize = 1_800;
+
+/// The most resources into which the columns of one database are split.
+const CLASSIFICATION_PARTS_MAX: u32 = 1_024;
 
 /// The version of a configuration set. A node proves which version it holds with the control
 /// plane's signature.
@@ -304,6 +309,17 @@ impl ResourceEncoder<'_> {
         self.resources.insert(key.into(), EncodedResource { bytes, digest });
     }
 
+    /// Adds the previous set's resources whose keys start with `prefix`. Returns false if it has none.
+    fn reuse_with_prefix(&mut self, prefix: &str) -> bool {
+        let Some(previous) = self.previous else { return false };
+        let from_prefix = previous.resources.range(Arc::<str>::from(prefix)..);
+        let count_before = self.resources.len();
+        for (key, resource) in from_prefix.take_while(|(key, _)| key.starts_with(prefix)) {
+            self.resources.insert(Arc::clone(key), resource.clone());
+        }
+        self.resources.len() > count_before
+    }
+
     /// Adds a resource, reusing its encoding if it is unchanged. `then` finds the value in the
     /// previous state. States share unchanged values, so comparing pointers is enough.
     fn put_or_reuse<T>(
@@ -365,16 +381,15 @@ fn put_classifications(
     environment: &EnvironmentName,
 ) {
     for (database_key, name, columns) in state.classifications_of(environment) {
-        encoder.put_or_reuse(
-            format!("classification/{name}"),
-            columns,
-            |old_state| old_state.classifications.get(database_key),
-            |columns| {
-                let columns = columns.effective_classifications().iter().map(Into::into).collect();
-                let database = name.to_string();
-                Kind::Classification(v1::DatabaseClassification { database, columns })
-            },
-        );
+        let prefix = format!("classification/{name}/");
+        let before = encoder.previous.and_then(|it| it.state.classifications.get(database_key));
+        let is_unchanged = before.is_some_and(|before| std::ptr::eq(before, columns));
+        if !is_unchanged || !encoder.reuse_with_prefix(&prefix) {
+            for (number, columns) in split_by_table(&columns.effective_classifications()) {
+                let part = v1::DatabaseClassification { database: name.to_string(), columns };
+                encoder.put(format!("{prefix}{number}"), Kind::Classification(part));
+            }
+        }
 
         if columns.flows.count() > 0 {
             encoder.put_or_reuse(
@@ -388,6 +403,19 @@ fn put_classifications(
             );
         }
     }
+}
+
+/// Splits a database's columns into numbered parts, so that a new table changes only one of them. A table is always in the
+/// same part. There is at least one part.
+fn split_by_table(
+    columns: &[ColumnClassification],
+) -> BTreeMap<u32, Vec<v1::ColumnClassification>> {
+    let mut parts = BTreeMap::from([(0, Vec::new())]);
+    for entry in columns {
+        let number = fnv1a_hash(&entry.column.relation) % CLASSIFICATION_PARTS_MAX;
+        parts.entry(number).or_default().push(entry.into());
+    }
+    parts
 }
 
 /// Adds to `config` the secrets that the edge proxies of `environment` need: those for checking the
@@ -446,9 +474,20 @@ fn put_base_resources(encoder: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
         encoder.put(format!("database/{name}"), Kind::Database(database.into()));
     }
 
-    if !config.revoked_tokens.is_empty() {
-        let ids = config.revoked_tokens.iter().cloned().collect();
-        encoder.put("revoked_tokens".to_owned(), Kind::RevokedTokens(v1::RevokedTokens { ids }));
+    for id in &config.revoked_tokens {
+        encoder.put(
+            format!("revoked_token/{id}"),
+            Kind::RevokedToken(v1::RevokedToken { id: id.clone() }),
+        );
+    }
+    for ClockSetBack { epoch, from, to, wrong_since } in &config.clock_set_backs {
+        let step = v1::ClockSetBack {
+            epoch: epoch.0,
+            from_micros: from.0,
+            to_micros: to.0,
+            wrong_since_micros: wrong_since.map(|it| it.0),
+        };
+        encoder.put(format!("clock_set_back/{}", epoch.0), Kind::ClockSetBack(step));
     }
 
     // Only edges check passwords; a lake has none.

@@ -2,12 +2,13 @@
 //! times.
 
 use tempfile::TempDir;
+use writ_control_core::federation::FederationCommand;
 use writ_control_core::{
     ActorName, Command, EventHash, NodeKind, Submission, chain_events, databases, decide, fleet,
     identity, policy,
 };
-use writ_model::config::{EdgeConfig, Environment, StaleConfigAction};
-use writ_model::{DurationMs, Principal, Timestamp};
+use writ_model::config::{self, EdgeConfig, Environment, StaleConfigAction};
+use writ_model::{ColumnRef, DurationMs, Principal, Timestamp};
 use writ_node::config_store::ConfigStore;
 use writ_proto::chunking::ChunkAssembler;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
@@ -233,6 +234,7 @@ fn feed_notifies_nodes_only_of_changes_that_affect_them() {
     world.run_as_admin(Command::Fleet(fleet::FleetCommand::DrainEdge { name, deadline, reason }));
     assert_eq!(look(&world), (true, false));
     world.run_as_admin(Command::Fleet(fleet::FleetCommand::RemoveNode {
+        completed_drain: None,
         name: "edge-2".parse().expect("id"),
     }));
     assert_eq!(look(&world), (true, true), "it has to hear that it is out, and others know it");
@@ -277,4 +279,88 @@ async fn new_leader_has_deltas_for_recent_epochs() {
     let set = set.expect("made");
     assert!(versions[1..].iter().all(|held| set.deltas_since(held).is_some()));
     assert!(set.deltas_since(&versions[0]).is_none(), "control: that is too long ago");
+}
+
+fn shop() -> config::Database {
+    config::Database {
+        engine: config::DatabaseEngine::Postgresql,
+        name: "shop".parse().expect("id"),
+        environment: prod(),
+        owner: "dba".into(),
+        tags: Default::default(),
+        host: "db".into(),
+        port: 5432,
+        dbname: "shop".into(),
+        username: "app".into(),
+        credential: config::CredentialRef::None,
+        tls: config::UpstreamTls::Disable,
+        pooling: Default::default(),
+        session_attrs: Default::default(),
+        label: Default::default(),
+        client_certificate: None,
+        roles: Vec::new(),
+        limited_roles: None,
+    }
+}
+
+impl World {
+    /// Reports the tables with these numbers, and revokes one token for each.
+    fn grow(&mut self, numbers: std::ops::Range<u32>) {
+        let column = |number: u32| config::ColumnClassification {
+            column: ColumnRef {
+                schema: "public".into(),
+                relation: format!("t{number}"),
+                column: "id".into(),
+            },
+            tag: None,
+            other_tags: Default::default(),
+            filled_from: Default::default(),
+            definition: None,
+            pseudonym_length: None,
+            keys: Default::default(),
+            confidence_percent: 90,
+            reason: String::new(),
+            source: config::ClassificationSource::Detected,
+        };
+        let columns = (0..numbers.end).map(column).collect();
+        let report =
+            databases::DatabaseCommand::ReportClassification { database: shop().name, columns };
+        self.run(ActorName::Node("edge-1".parse().expect("id")), report.into());
+
+        for number in numbers {
+            let end = FederationCommand::EndLogin {
+                login: format!("login-{number}"),
+                usable_until: None,
+            };
+            self.run(ActorName::System, end.into());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_new_table_and_a_revocation_are_sent_without_the_others() {
+    let mut world = World::new();
+    world.run_as_admin(databases::DatabaseCommand::SetDatabase { database: shop() }.into());
+    world.grow(0..200);
+    let old = world.build_set(None);
+    world.grow(200..201);
+    let new = world.build_set(Some(&old));
+
+    let snapshot = old.encoded_update_since(None, &world.keys, NOW).await.expect("encoded");
+    let delta =
+        new.encoded_update_since(Some(old.version()), &world.keys, NOW).await.expect("encoded");
+    let size = |frames: &[bytes::Bytes]| frames.iter().map(bytes::Bytes::len).sum::<usize>();
+    assert!(
+        size(&delta) < 1_000 && size(&snapshot) > 15_000,
+        "{} and {}",
+        size(&delta),
+        size(&snapshot)
+    );
+
+    let mut store = world.store();
+    apply_frames(&mut store, &snapshot);
+    let (received, _) = apply_frames(&mut store, &delta);
+    let expected = world.state.edge_config(Some(&prod()));
+    assert_eq!(received.classifications, expected.classifications);
+    assert_eq!(received.revoked_tokens, expected.revoked_tokens);
 }

@@ -59,7 +59,7 @@ impl PeerConnector {
 
     /// Returns false if the certificate or channel with this stamp must be replaced.
     pub(crate) fn is_certificate_stamp_current(&self, stamp: &CertificateStamp) -> bool {
-        (self.clock)().since(stamp.at) < OWN_CERTIFICATE_RENEWAL_AGE
+        (stamp.at..stamp.at.plus(OWN_CERTIFICATE_RENEWAL_AGE)).contains(&(self.clock)())
             && self.keys.is_latest(&stamp.keys)
     }
 
@@ -91,14 +91,18 @@ impl PeerConnector {
     /// `addresses` is comma-separated. It may list standby lakes besides the one that accepts
     /// writes, and the channel leads to the latter. Every node authenticates to the lake with the
     /// id of the node that created the cluster (`founder_id`).
-    pub(crate) async fn lake_channel(&self, addresses: &str) -> Result<Channel, String> {
+    pub(crate) async fn lake_channel(
+        &self,
+        addresses: &str,
+        expected: &ExpectedPeer,
+    ) -> Result<Channel, String> {
         let mut attempts = Vec::new();
         let has_standby = endpoints::split_urls(addresses).nth(1).is_some();
         for address in endpoints::split_urls(addresses) {
             let endpoint = self.build_mtls_endpoint(
                 self.identity.founder_id,
                 address,
-                PeerRole::Lake,
+                expected.clone(),
                 &self.keys.current_key_set().trusted_pem,
             )?;
             let channel = endpoint

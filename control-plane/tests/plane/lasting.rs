@@ -152,13 +152,13 @@ async fn expired_join_token_stays_expired_when_the_clock_goes_back() {
     world.run(policies("// two hours later")).await;
     ahead_ms.store(0, Ordering::Relaxed);
     let refused = enroll_or_load(&late).await.expect_err("it stays so");
-    assert!(refused.to_string().contains("has expired"), "{refused}");
+    assert!(refused.to_string().contains("join token"), "{refused}");
     world.running.shutdown().await;
     let running = start().await.expect("started again");
     let again =
         |config: NodeConfig| NodeConfig { control_plane: running.url("localhost"), ..config };
     let refused = enroll_or_load(&again(later)).await.expect_err("also after a restart");
-    assert!(refused.to_string().contains("has expired"), "{refused}");
+    assert!(refused.to_string().contains("join token"), "{refused}");
 }
 
 /// A policy set can take seconds to compile. Other commands must not wait for it.

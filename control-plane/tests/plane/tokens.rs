@@ -325,7 +325,12 @@ async fn invitation_registers_the_login_key_of_exactly_one_machine() {
     let other = ProofPurpose::ControlPlaneMachine;
     assert_eq!(log_in(&hers, "user:dana", other).await.err(), refused);
     let kinds: Vec<String> = events(&mut world.admin()).await.into_iter().map(|e| e.kind).collect();
-    assert!(kinds.ends_with(&["invitation_issued".into(), "invitation_used".into()]), "{kinds:?}");
+    assert!(
+        kinds.ends_with(
+            &["invitation_issued", "invitation_used", "login_key_used"].map(String::from)
+        ),
+        "{kinds:?}"
+    );
     // Disabled and enabled again, she needs another one.
     for command in [
         Command::DisablePrincipal(v1::DisablePrincipal { id: "user:dana".into() }),

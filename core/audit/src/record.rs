@@ -501,3 +501,15 @@ pub struct ControlEvent {
     /// The event's hash in that log's chain.
     pub hash: [u8; 32],
 }
+
+impl ControlEvent {
+    /// Returns the reason why records may be missing, if the event removed an edge that may still have had some (L1).
+    #[must_use]
+    pub fn gap_reason(&self) -> Option<String> {
+        if self.kind != "node_removed" {
+            return None;
+        }
+        let payload: serde_json::Value = serde_json::from_str(&self.payload).ok()?;
+        Some(payload.get("gap")?.as_str()?.to_owned())
+    }
+}

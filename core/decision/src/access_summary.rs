@@ -174,6 +174,43 @@ pub fn permission_for(
     })
 }
 
+/// Returns a decision that fails to evaluate for ordinary work on the first of the `known` tables, or the reason why no masks can be determined.
+#[must_use]
+pub fn find_evaluation_error(
+    session: &SimulatedSession<'_>,
+    known: &[ColumnClassification],
+) -> Option<String> {
+    let table = tables(known).next()?;
+    let tagged = tagged_columns(table);
+    if let Err(denial) = session.masks_for_columns(&tagged) {
+        return Some(denial.reason);
+    }
+
+    let activities =
+        [Activity::Read, Activity::Export, Activity::ChangeRows, Activity::ChangeSchema];
+    activities.into_iter().find_map(|activity| {
+        describe_evaluation_error(
+            &session.decide_facts(&typical_facts(activity, relation_use(table)), &tagged),
+        )
+    })
+}
+
+/// Returns the error and the name of its rule, if `decision` is a denial because a rule failed to evaluate.
+#[must_use]
+pub fn describe_evaluation_error(decision: &Decision) -> Option<String> {
+    let Verdict::Deny(denial) = &decision.verdict else { return None };
+    let (builtin, failed): (Vec<_>, Vec<_>) =
+        decision.rules.iter().partition(|rule| rule.as_str() == writ_policy::EVALUATION_ERROR_RULE);
+    if builtin.is_empty() {
+        return None;
+    }
+
+    Some(match failed.first() {
+        Some(rule) => format!("rule {rule}: {}", denial.reason),
+        None => denial.reason.clone(),
+    })
+}
+
 /// Describes what a mask shows.
 #[must_use]
 pub fn describe_mask(mask: &ColumnMask) -> &'static str {

@@ -138,6 +138,7 @@ pub fn default_agent_delegation(actor: &Actor) -> Option<DelegatedContext> {
         expires_at: Timestamp(i64::MAX),
         deployment: None,
         job: None,
+        is_mcp_only: false,
     };
     Some(DelegatedContext::new(delegation))
 }

@@ -24,6 +24,7 @@ use crate::principal::{Actor, DELEGATION_DEPTH_MAX, Principal};
 use crate::role::RoleRule;
 use crate::secret::Secret;
 use crate::server::SessionAttrs;
+use crate::time::ClockSetBack;
 use crate::time::DurationMs;
 
 /// The location of a credential. It never contains the credential itself.
@@ -289,6 +290,8 @@ pub struct EdgeConfig {
     pub token_keys: Vec<TokenKey>,
     /// The IDs of revoked tokens.
     pub revoked_tokens: BTreeSet<String>,
+    /// The latest steps by which the control plane's clock went back, oldest first.
+    pub clock_set_backs: Vec<ClockSetBack>,
     /// The password verifiers of services.
     pub passwords: BTreeMap<PrincipalId, PasswordVerifiers>,
     /// The key from which mock salts are derived for principals without a password. It is the same
@@ -339,14 +342,23 @@ pub trait PrincipalLookup {
     fn principal(&self, id: &PrincipalId) -> Option<&Principal>;
 
     /// Returns true if the token with this ID was revoked.
-    fn is_revoked(&self, _token: &str) -> bool {
-        false
-    }
+    fn is_revoked(&self, token: &str) -> bool;
+
+    /// Returns the latest steps by which the control plane's clock went back, oldest first.
+    fn clock_set_backs(&self) -> &[ClockSetBack];
 }
 
 impl PrincipalLookup for BTreeMap<PrincipalId, Principal> {
     fn principal(&self, id: &PrincipalId) -> Option<&Principal> {
         self.get(id)
+    }
+
+    fn is_revoked(&self, _token: &str) -> bool {
+        false
+    }
+
+    fn clock_set_backs(&self) -> &[ClockSetBack] {
+        &[]
     }
 }
 
@@ -357,6 +369,10 @@ impl PrincipalLookup for EdgeConfig {
 
     fn is_revoked(&self, token: &str) -> bool {
         self.revoked_tokens.contains(token)
+    }
+
+    fn clock_set_backs(&self) -> &[ClockSetBack] {
+        &self.clock_set_backs
     }
 }
 

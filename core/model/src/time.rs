@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Epoch;
+
 /// A moment, in microseconds since 1970-01-01T00:00:00Z.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
@@ -18,6 +20,13 @@ impl Timestamp {
         Self(self.0.saturating_add(micros))
     }
 
+    /// Returns this timestamp minus `duration`, saturating on overflow.
+    #[must_use]
+    pub fn minus(self, duration: DurationMs) -> Self {
+        let micros = i64::try_from(duration.0.saturating_mul(1_000)).unwrap_or(i64::MAX);
+        Self(self.0.saturating_sub(micros))
+    }
+
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> DurationMs {
@@ -28,6 +37,37 @@ impl Timestamp {
     #[must_use]
     pub fn seconds(self) -> i64 {
         self.0.div_euclid(1_000_000)
+    }
+}
+
+/// A step by which the control plane's clock went back. What it issued before may have deadlines that are too late by as much.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockSetBack {
+    /// The first epoch after the step.
+    pub epoch: Epoch,
+    /// The latest time that the clock showed before the step.
+    pub from: Timestamp,
+    /// The time after the step.
+    pub to: Timestamp,
+    /// The earliest time that counts as too late by this step. `None` if the clock may have been right before the step.
+    pub wrong_since: Option<Timestamp>,
+}
+
+impl ClockSetBack {
+    /// Returns the size of the step.
+    #[must_use]
+    pub fn step(&self) -> DurationMs {
+        self.from.since(self.to)
+    }
+
+    /// Returns the amount by which the times of a credential that was issued at `issued_at`, before the step, are moved back.
+    #[must_use]
+    pub fn correction_for(&self, issued_at: Timestamp) -> DurationMs {
+        if self.wrong_since.is_some_and(|since| issued_at >= since) {
+            self.step()
+        } else {
+            DurationMs(0)
+        }
     }
 }
 

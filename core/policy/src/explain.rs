@@ -176,7 +176,7 @@ fn explain_untrusted_code(detail: &str) -> (String, &'static str) {
 
 pub(crate) fn evaluation_error_denial(rule: Option<RuleId>, error: &str) -> PolicyDenial {
     let PolicyDenial { mut rules, denial } = builtin_denial(
-        "closed.error",
+        crate::EVALUATION_ERROR_RULE,
         format!("a policy could not be evaluated, so the request is denied: {error}"),
         "ask a policy author to correct the named rule",
     );

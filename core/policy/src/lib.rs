@@ -47,3 +47,6 @@ pub fn with_default_pack(files: &[PolicyFile]) -> Vec<PolicyFile> {
     all.extend_from_slice(files);
     all
 }
+
+/// The built-in rule that denies a request for which a rule fails to evaluate (C5).
+pub const EVALUATION_ERROR_RULE: &str = "closed.error";

@@ -227,14 +227,20 @@ impl EdgeComponents {
         Arc::new(move || {
             let (epoch, mut unreachable_databases) = unready_databases(&databases);
             unreachable_databases.truncate(writ_proto::UNREACHABLE_DATABASES_MAX);
+
+            // In this order, a drained edge without sessions has already written all of its records.
+            let drain_event = drain.drain_event();
+            let session_count = sessions.count() as u64;
             let stats = spool.stats();
             let now = clock();
 
             v1::EdgeHeartbeat {
                 now_micros: now.0,
                 audit_lag_ms: lag.measure_lag(stats.acked_seq, stats.last_seq, now).0,
-                sessions: sessions.count() as u64,
+                drain_event,
+                sessions: session_count,
                 spool_bytes: stats.bytes_used,
+                unshipped_records: stats.last_seq.saturating_sub(stats.acked_seq),
                 held_statements: metrics.held.get(),
                 draining: drain.new_session_refusal_reason().is_some(),
                 diverged: shipping.borrow().divergence_description(),

@@ -448,6 +448,7 @@ impl RecordRow {
         self.actor = Some(actor.clone());
         self.payload = Some(payload.clone());
         self.event_hash = Some(hex::encode(hash));
+        self.reason = body.gap_reason();
         if kind.starts_with(APPROVAL_EVENT_PREFIX)
             && let Ok(payload) = serde_json::from_str::<Value>(payload)
         {

@@ -465,6 +465,7 @@ impl RecordVerifier<'_> {
         if let RecordBody::ControlEvent(event) = &record.body
             && source.starts_with(CONTROL_PLANE_PREFIX)
         {
+            self.report.gaps.extend(event.gap_reason());
             self.diverged.extend(divergence_finding(event));
             self.heads.check_event_against_head(source, event);
         }

@@ -187,8 +187,17 @@ async fn test(
     let reader = LakeReader::new(client);
     let (first, last) = find_record_range(&reader, since).await?;
 
+    let history_start = match rule.history {
+        Some(period) => reader
+            .find_history_start(first, period, 0)
+            .await
+            .map_err(|LakeError(error)| Failure::other(error))?,
+        None => first,
+    };
+
     let started = std::time::Instant::now();
-    let result = reader.run_rule(&rule, &(first..=last), Timestamp(now_micros())).await;
+    let result =
+        reader.run_rule(&rule, &(first..=last), history_start, Timestamp(now_micros())).await;
     let findings = result.map_err(|error| {
         let has_too_many_rows = matches!(error, RunError::TooManyRows);
         let hint = if has_too_many_rows { ", or choose a shorter --since" } else { "" };

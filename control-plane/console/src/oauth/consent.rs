@@ -14,9 +14,11 @@ use writ_proto::v1;
 use super::client::{OAuthClient, is_loopback};
 use super::code_binding_digest;
 use crate::error::{PageError, PageResult};
+use crate::session::BrowserSession;
 use crate::user::{ControlPlaneClient, CurrentUser, SignedInUser};
 use crate::view::text::{PrincipalName, Untrusted};
-use crate::view::{Page, detail_entry, select, text_detail_entry};
+use crate::view::{Page, detail_entry, query_url, select, text_detail_entry};
+use crate::{Console, login};
 
 /// The path of the authorization endpoint.
 pub(crate) const AUTHORIZE_PATH: &str = "/oauth/authorize";
@@ -128,7 +130,13 @@ pub(crate) async fn show_consent(
     Extension(user): CurrentUser,
     Query(request): Query<AuthorizationRequest>,
     RawQuery(query): RawQuery,
-) -> PageResult {
+) -> PageResult<Response> {
+    if let Some(sign_in) =
+        redirect_unless_sign_in_is_recent(&user.session, &user.console, query.as_deref())
+    {
+        return Ok(sign_in);
+    }
+
     let CheckedRequest { client_name, redirect, environment, agents } =
         check_request(user.control_plane_client(), &request).await?;
     let Some(default_agent) = agents.first() else {
@@ -175,7 +183,7 @@ pub(crate) async fn show_consent(
             }
         }
     };
-    Ok(Page::new("Authorize an agent", content))
+    Ok(Page::new("Authorize an agent", content).into_response())
 }
 
 /// Returns the limits of a delegation that is started on the consent page.
@@ -222,9 +230,16 @@ fn render_consent_form(
 pub(crate) async fn submit_consent(
     Extension(user): CurrentUser,
     Query(request): Query<AuthorizationRequest>,
+    RawQuery(query): RawQuery,
     Form(form): Form<ConsentForm>,
 ) -> PageResult<Response> {
     const MILLIS_PER_HOUR: u64 = 3_600_000;
+
+    if let Some(sign_in) =
+        redirect_unless_sign_in_is_recent(&user.session, &user.console, query.as_deref())
+    {
+        return Ok(sign_in);
+    }
 
     let CheckedRequest { mut redirect, environment, .. } =
         check_request(user.control_plane_client(), &request).await?;
@@ -269,4 +284,18 @@ pub(crate) async fn submit_consent(
         }
     };
     Ok((headers, Page::new(title, content)).into_response())
+}
+
+/// Sends a user whose session is old to the sign-in page, and then back to the consent page with `query`. A delegation
+/// outlasts the session, so the session's cookie alone must not start one.
+fn redirect_unless_sign_in_is_recent(
+    session: &BrowserSession,
+    console: &Console,
+    query: Option<&str>,
+) -> Option<Response> {
+    if login::is_sign_in_recent(session) {
+        return None;
+    }
+    let next = format!("{AUTHORIZE_PATH}?{}", query.unwrap_or_default());
+    Some(login::redirect(console, &query_url("/login", &[("recent", "true"), ("next", &next)])))
 }

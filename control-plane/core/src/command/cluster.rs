@@ -37,6 +37,10 @@ pub enum ClusterCommand {
         open_groups: Option<BTreeSet<writ_model::GroupName>>,
         step_up: Option<bool>,
     },
+    /// Records that the leader's clock went back from `from` to the time of this command. Only the system may submit this.
+    SetClockBack {
+        from: Timestamp,
+    },
     /// Performs a step of a key rotation.
     #[serde(skip)]
     Keys(KeyCommand),

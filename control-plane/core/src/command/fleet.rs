@@ -2,7 +2,7 @@
 
 use writ_model::config::EdgeConfig;
 use writ_model::{
-    DatabaseName, DurationMs, EdgeId, EnvironmentName, PrincipalId, SessionId, Timestamp,
+    DatabaseName, DurationMs, EdgeId, EnvironmentName, EventSeq, PrincipalId, SessionId, Timestamp,
 };
 
 use crate::types::actor::NodeKind;
@@ -47,6 +47,8 @@ pub enum FleetCommand {
     },
     RemoveNode {
         name: EdgeId,
+        /// The event of the drain after which the edge has reported that the lake has all of its records.
+        completed_drain: Option<EventSeq>,
     },
     /// Reports that the caller holds an epoch which this control plane signed, but which the log
     /// may lack. `node_config` is the full signed configuration.

@@ -50,6 +50,11 @@ pub enum IdentityCommand {
         hash: EventHash,
         key: TokenKey,
     },
+    /// Logs the caller in with the key that `invitation` registered. `proof` is the hash of a verified proof.
+    UseLoginKey {
+        invitation: EventHash,
+        proof: EventHash,
+    },
     /// Issues a token for an agent or a service that the caller is responsible for, or starts a
     /// delegation.
     IssueToken {

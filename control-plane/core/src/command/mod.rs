@@ -72,7 +72,10 @@ impl Command {
         !matches!(
             self,
             Self::Federation(LogInUser { .. } | LogInWorkload { .. } | EndLogin { .. })
-                | Self::Identity(identity::IdentityCommand::NoteRefused { .. })
+                | Self::Identity(
+                    identity::IdentityCommand::NoteRefused { .. }
+                        | identity::IdentityCommand::UseLoginKey { .. }
+                )
         )
     }
 }

@@ -62,6 +62,10 @@ pub(super) fn decide(
         ClusterCommand::SetRuleOptions { open_groups, step_up } => {
             options::set_options(state, actor, open_groups.as_ref(), *step_up)
         }
+        ClusterCommand::SetClockBack { from } => {
+            require_system_caller(actor)?;
+            Ok(super::clock::events_for_set_back(state, at, *from))
+        }
         ClusterCommand::Keys(command) => key_rotation::decide(state, (actor, at), command),
     }
 }

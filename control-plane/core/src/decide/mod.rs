@@ -3,6 +3,7 @@
 
 pub(crate) mod approvals;
 pub(crate) mod chain;
+mod clock;
 mod cluster;
 pub(crate) mod confusable_names;
 mod databases;
@@ -43,6 +44,7 @@ pub fn decide(
         events.extend(decide_approved_change(state, submission.at, &events, change)?);
     }
     events.extend(identity::tokens::revoke_dependents(state, submission.at, &events));
+    events.extend(identity::administrator_rule::administrator_changes(state, &events));
     events.extend(identity::administrator_rule::auto_enable_event(state, submission, &events));
     Ok(events)
 }

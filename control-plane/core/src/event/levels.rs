@@ -53,6 +53,8 @@ impl Event {
             | Self::NodeRemoved { .. }
             | Self::EpochPassed { .. }
             | Self::LogRestored {}
+            | Self::ClockSetBack { .. }
+            | Self::AdministratorChanged { .. }
             | Self::ControlNodeInvited { .. }
             | Self::ControlNodeJoined { .. }
             | Self::ControlNodeRemoved { .. }
@@ -68,6 +70,7 @@ impl Event {
             | Self::InvitationIssued { .. }
             | Self::InvitationWithdrawn { .. }
             | Self::InvitationUsed { .. }
+            | Self::LoginKeyUsed { .. }
             | Self::TokenIssued { .. }
             | Self::TokenRevoked { .. }
             | Self::AccessReviewed { .. }

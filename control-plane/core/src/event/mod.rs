@@ -40,7 +40,7 @@ use crate::types::federation::scim::{ScimResource, ScimUser};
 use crate::types::federation::trust::{Trust, TrustRemoval};
 use crate::types::gate::RuleOptions;
 use crate::types::hash::EventHash;
-use crate::types::identity::administrator_rule::RuleChangeCause;
+use crate::types::identity::administrator_rule::{AdministratorChange, RuleChangeCause};
 use crate::types::identity::password::{Salt, SealedKeys};
 use crate::types::identity::review::ReviewedAccount;
 use crate::types::identity::tokens::IssuedToken;
@@ -105,7 +105,7 @@ pub enum Event {
     DatabaseRemoved {
         name: DatabaseKey,
     },
-    /// An edge's report differs from the previous one.
+    /// An edge's report differs from the previous one. A large database needs several events.
     ClassificationDetected {
         database: DatabaseKey,
         /// The columns that are new, or classified differently.
@@ -113,10 +113,9 @@ pub enum Event {
         /// The columns that no longer exist, in sorted order.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         removed: Vec<ColumnRef>,
-        /// True if `columns` continues the previous event's list. A large database needs several
-        /// events.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        is_continuation: bool,
+        /// Those of `columns` that have a tag and had none, as `schema.table.column`. Empty in a database's first report.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        newly_sensitive: Vec<String>,
     },
     ClassificationOverridden {
         database: DatabaseKey,
@@ -199,6 +198,9 @@ pub enum Event {
     },
     NodeRemoved {
         name: EdgeId,
+        /// Present if an edge may have had records that the lake lacks. The lake reports this text as a gap (L1).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        gap: Option<String>,
     },
     /// A node holds an epoch that the log lacks, because the log was restored from an older backup.
     /// The next epoch must be higher than `node_epoch`, or the node would ignore all updates until the
@@ -210,6 +212,15 @@ pub enum Event {
     },
     /// The log was restored from an older backup, and later events are lost.
     LogRestored {},
+    /// The leader's clock went back from `from` to the time of this event.
+    ClockSetBack {
+        from: Timestamp,
+    },
+    /// A user joined or left the administrators, or an administrator was enabled or disabled. An earlier event made the change.
+    AdministratorChanged {
+        id: PrincipalId,
+        change: AdministratorChange,
+    },
     /// Another node of the control plane may join. Only the SHA-256 of its token is kept.
     ControlNodeInvited {
         hash: EventHash,
@@ -383,6 +394,14 @@ pub enum Event {
         expires_at: Timestamp,
         /// False if another administrator issued the invitation alone, and the two-administrator rule is now on.
         confirmed: bool,
+    },
+    /// A user logged in with the key that `invitation` registered. The key is now valid until `expires_at`.
+    LoginKeyUsed {
+        id: PrincipalId,
+        invitation: EventHash,
+        /// The SHA-256 of the proof, which works only once.
+        proof: EventHash,
+        expires_at: Timestamp,
     },
     /// A token was issued for a service or an agent at another principal's request.
     TokenIssued {

@@ -125,6 +125,7 @@ impl Event {
             | Self::PoliciesApplied { .. }
             | Self::TokenKeyAdded { .. }
             | Self::TokenRevoked { .. }
+            | Self::ClockSetBack { .. }
             | Self::EpochPassed { .. } => true,
             Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => true,
             Self::AccessGranted { .. } | Self::AccessRevoked { .. } => true,
@@ -147,9 +148,11 @@ impl Event {
             | Self::InvitationIssued { .. }
             | Self::InvitationWithdrawn { .. }
             | Self::InvitationUsed { .. }
+            | Self::LoginKeyUsed { .. }
             | Self::TokenIssued { .. }
             | Self::RunEnded { .. }
             | Self::LogRestored {}
+            | Self::AdministratorChanged { .. }
             | Self::ControlNodeInvited { .. }
             | Self::ControlNodeJoined { .. }
             | Self::ControlNodeRemoved { .. }
@@ -163,6 +166,24 @@ impl Event {
             | slack_events!()
             | review_events!()
             | Self::LevelRaised { .. } => false,
+        }
+    }
+
+    /// Returns true for an emergency or an alert, and for the end of one. Their notifications overtake all others.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        match self {
+            Self::ApprovalRequested { request, .. } => {
+                request.access().is_some_and(|it| it.emergency)
+            }
+            Self::AlertRaised { .. }
+            | Self::AlertClosed { .. }
+            | Self::EdgeFellSilent { .. }
+            | Self::EdgeRecovered { .. }
+            | Self::AuditGapReported { .. }
+            | Self::NodeRemoved { .. }
+            | Self::TwoAdministratorRuleSet { .. } => true,
+            _ => false,
         }
     }
 

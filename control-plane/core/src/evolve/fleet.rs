@@ -84,7 +84,12 @@ pub(super) fn apply_drained(state: &mut ControlState, envelope: &EventEnvelope) 
     let Event::EdgeDrained { name, deadline, reason } = &envelope.event else { return };
     let started_by = envelope.actor.clone();
     if let Some(node) = state.nodes.get_mut(name) {
-        node.drain = Some(NodeDrain { started_by, deadline: *deadline, reason: reason.clone() });
+        node.drain = Some(NodeDrain {
+            event: envelope.seq,
+            started_by,
+            deadline: *deadline,
+            reason: reason.clone(),
+        });
     }
 }
 

@@ -1,6 +1,7 @@
 //! Applies events to the state.
 
 pub(crate) mod approvals;
+mod clock;
 mod cluster;
 mod databases;
 mod federation;
@@ -45,11 +46,11 @@ impl ControlState {
             return Err(ChainError::Newer(NewerLogError::Level { event, required_version }));
         }
 
+        self.log.clock.advance(envelope.at);
         evolve(self, envelope);
         self.last = envelope.seq;
         self.last_hash = envelope.hash();
         self.epoch = envelope.epoch;
-        self.log.at = self.log.at.max(envelope.at);
         Ok(())
     }
 }
@@ -64,6 +65,20 @@ macro_rules! classification_events {
             | Event::FlowsConfirmed { .. }
             | Event::FlowsReleased { .. }
             | Event::FlowsDeclaredHarmless { .. }
+    };
+}
+
+/// A pattern that matches the events of passwords, login keys and tokens.
+macro_rules! credential_events {
+    () => {
+        Event::PasswordSet { .. }
+            | Event::PasswordRemoved { .. }
+            | Event::InvitationIssued { .. }
+            | Event::InvitationWithdrawn { .. }
+            | Event::InvitationUsed { .. }
+            | Event::LoginKeyUsed { .. }
+            | Event::TokenIssued { .. }
+            | Event::TokenRevoked { .. }
     };
 }
 
@@ -83,6 +98,7 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::LevelRaised { level, .. } => state.log.level = *level,
         Event::EpochPassed { event, .. } => restore::apply_epoch_passed(state, at, *event),
         Event::LogRestored {} => restore::apply_log_restored(state, at),
+        Event::ClockSetBack { from } => clock::apply_set_back(state, envelope, *from),
         Event::ControlNodeInvited { .. } => cluster::apply_node_invited(state, envelope),
         Event::ControlNodeJoined { hash, id, .. } => cluster::apply_node_joined(state, hash, *id),
         Event::ControlNodeRemoved { id } => cluster::apply_node_removed(state, *id),
@@ -93,6 +109,7 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         // These exist only for the audit trail, or were applied by an observer above.
         Event::SessionKilled { .. } | Event::LoginNameDiffered { .. } => {}
         Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
+        Event::AdministratorChanged { .. } | Event::RunEnded { .. } => {}
         slack_events!() | review_events!() => {}
 
         // The two-administrator rule.
@@ -108,14 +125,7 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::TokensEnded { id } => principals::apply_all_tokens_revoked(state, id),
         Event::GroupAdded { name } => _ = state.groups.insert(name.clone()),
         Event::TokenKeyAdded { key } => principals::apply_token_key_added(state, key),
-        Event::PasswordSet { .. } => password::apply_set(state, envelope),
-        Event::PasswordRemoved { id, number } => password::apply_removed(state, id, *number),
-        Event::InvitationIssued { .. } => invitation::apply_issued(state, envelope),
-        Event::InvitationWithdrawn { hash } => _ = state.credentials.invitations.remove_mut(hash),
-        Event::InvitationUsed { .. } => invitation::apply_used(state, envelope),
-        Event::TokenIssued { token } => tokens::apply_issued(state, envelope, token),
-        Event::RunEnded { .. } => {}
-        Event::TokenRevoked { id, expires_at } => tokens::apply_revoked(state, at, id, *expires_at),
+        credential_events!() => evolve_credentials(state, envelope),
 
         // Identity providers.
         Event::TrustAdded { trust } => federation::apply_trust_added(state, trust),
@@ -142,7 +152,7 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::JoinTokenUsed { hash } => fleet::apply_join_token_used(state, hash),
         Event::NodeEnrolled { .. } => fleet::apply_enrolled(state, envelope),
         Event::NodeRenewed { .. } => fleet::apply_renewed(state, envelope),
-        Event::NodeRemoved { name } => fleet::apply_removed(state, envelope.seq, name),
+        Event::NodeRemoved { name, .. } => fleet::apply_removed(state, envelope.seq, name),
         Event::RecordsDiverged { name, reason } => apply_records_diverged(state, by, name, reason),
         Event::EdgeDrained { .. } => fleet::apply_drained(state, envelope),
         Event::EdgeResumed { name } => fleet::apply_resumed(state, name),
@@ -163,6 +173,21 @@ fn apply_to_observers(state: &mut ControlState, envelope: &EventEnvelope) {
     holders::evolve(state, envelope);
     notifications::slack::evolve(state, envelope);
     reviews::evolve(&mut state.log.reviews, envelope);
+}
+
+/// Applies an event of a password, a login key or a token. Any other event changes nothing.
+fn evolve_credentials(state: &mut ControlState, envelope: &EventEnvelope) {
+    match &envelope.event {
+        Event::PasswordSet { .. } => password::apply_set(state, envelope),
+        Event::PasswordRemoved { id, number } => password::apply_removed(state, id, *number),
+        Event::InvitationIssued { .. } => invitation::apply_issued(state, envelope),
+        Event::InvitationWithdrawn { hash } => _ = state.credentials.invitations.remove_mut(hash),
+        Event::InvitationUsed { .. } => invitation::apply_used(state, envelope),
+        Event::LoginKeyUsed { .. } => invitation::apply_key_used(state, envelope),
+        Event::TokenIssued { token } => tokens::apply_issued(state, envelope, token),
+        Event::TokenRevoked { id, expires_at } => tokens::apply_revoked(state, id, *expires_at),
+        _ => {}
+    }
 }
 
 /// Applies an event in the life of an approval request. Any other event changes nothing.

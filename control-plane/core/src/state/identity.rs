@@ -11,7 +11,7 @@ use crate::types::actor::ActorName;
 use crate::types::identity::administrator_rule::BOOTSTRAP_USER;
 use crate::types::identity::delegations::IssuedDelegation;
 use crate::types::identity::holders::{ASSUMED_SESSION_LIFETIME, Holding, local_part};
-use crate::types::identity::invitation::LoginKey;
+use crate::types::identity::invitation::{LOGIN_KEY_NOTICE, LoginKey};
 use crate::types::identity::tokens::OutstandingToken;
 
 impl ControlState {
@@ -181,6 +181,22 @@ impl ControlState {
     pub fn valid_login_keys(&self, id: &PrincipalId, at: Timestamp) -> Vec<&LoginKey> {
         let all = self.credentials.keys.get(id).map_or(&[][..], Vec::as_slice);
         all.iter().filter(|key| key.expires_at > at).collect()
+    }
+
+    /// Returns the users whose last login key expires within [`LOGIN_KEY_NOTICE`], each with that time.
+    #[must_use]
+    pub fn expiring_logins(&self, at: Timestamp) -> Vec<(&PrincipalId, Timestamp)> {
+        let mut expiring = Vec::new();
+        for (id, keys) in self.credentials.keys.iter() {
+            let has_single_sign_on = self.credentials.federation.accounts.contains_key(id);
+            if let Some(expires_at) = keys.iter().map(|key| key.expires_at).max()
+                && (at..at.plus(LOGIN_KEY_NOTICE)).contains(&expires_at)
+                && !has_single_sign_on
+            {
+                expiring.push((id, expires_at));
+            }
+        }
+        expiring
     }
 
     /// Returns true if `id` may list and revoke the token: it is the issuer, the token's principal,

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::config::{
     Database, Environment, PolicyFile, PrincipalLookup, TokenKey, resolve_actor,
 };
+use writ_model::time::ClockSetBack;
 use writ_model::{
     Actor, ApprovalId, DatabaseKey, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName, Principal,
     PrincipalId, Timestamp,
@@ -27,6 +28,7 @@ use writ_model::{
 use crate::event::FIRST_FORMAT_LEVEL;
 use crate::persistent_map::{CopyOnWrite, PersistentMap};
 use crate::types::approvals::Approval;
+use crate::types::clock::LogClock;
 use crate::types::cluster::ControlNodes;
 use crate::types::databases::classifications::ClassifiedColumns;
 use crate::types::fleet::{DepartedNodes, FleetNode, JoinToken};
@@ -50,9 +52,8 @@ pub struct LogStatus {
     /// The log level, which limits the events that may be written. See
     /// [`crate::Event::min_format_level`].
     pub level: u32,
-    /// The latest time of any event. No command is decided at an earlier time, even if the clock
-    /// goes back, so whatever has expired stays expired.
-    pub at: Timestamp,
+    /// The time of the events.
+    pub clock: LogClock,
     /// The latest report that the lake holds events from a different copy of this log.
     pub diverged: Option<String>,
     /// The node that proved a newer configuration, until a restore is declared.
@@ -77,7 +78,7 @@ impl Default for LogStatus {
     fn default() -> Self {
         Self {
             level: FIRST_FORMAT_LEVEL,
-            at: Timestamp::default(),
+            clock: LogClock::default(),
             diverged: None,
             node_ahead: None,
             lost: None,
@@ -144,6 +145,10 @@ impl PrincipalLookup for ControlState {
 
     fn is_revoked(&self, token: &str) -> bool {
         self.credentials.tokens.revoked.contains_key(token)
+    }
+
+    fn clock_set_backs(&self) -> &[ClockSetBack] {
+        &self.log.clock.set_backs
     }
 }
 

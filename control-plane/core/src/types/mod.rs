@@ -2,6 +2,7 @@
 
 pub(crate) mod actor;
 pub(crate) mod approvals;
+pub(crate) mod clock;
 pub(crate) mod cluster;
 pub(crate) mod databases;
 pub(crate) mod federation;

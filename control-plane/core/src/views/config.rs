@@ -47,6 +47,7 @@ impl ControlState {
             groups: self.groups.to_value(),
             token_keys: self.token_keys.clone(),
             revoked_tokens: self.credentials.tokens.revoked.keys().cloned().collect(),
+            clock_set_backs: self.log.clock.set_backs.clone(),
             nodes: peers.map(|(name, node)| (name.clone(), node)).collect(),
             departed_nodes: Self::recently_departed_nodes(&self.departed_nodes),
             ..EdgeConfig::default()

@@ -75,6 +75,11 @@ fn staleness_settings_are_relaxed_by_two_administrators_and_tightened_by_one() {
     };
     let mut world = World::with_two_administrators();
     world.propose(&ada(), &set(60_001, Refuse));
-    world.propose(&ada(), &set(5, GoOn));
-    assert_eq!(kinds(&world.ok(ada(), set(5, Refuse))), ["environment_set"]);
+    world.propose(&ada(), &set(30_000, GoOn));
+    world.propose(&ada(), &set(29_999, Refuse));
+    assert!(matches!(
+        world.refused(ada(), set(4_999, Refuse)),
+        writ_control_core::Refusal::Invalid(_)
+    ));
+    assert_eq!(kinds(&world.ok(ada(), set(30_000, Refuse))), ["environment_set"]);
 }

@@ -21,6 +21,7 @@ fn delegate(world: &World, from: &str, to: &str, purpose: &str, valid_ms: u64) -
         expires_at,
         deployment: None,
         job: None,
+        is_mcp_only: false,
     };
     let delegation =
         Some(Box::new(IssuedDelegation { terms, login: None, labels: Default::default() }));

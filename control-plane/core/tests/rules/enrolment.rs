@@ -79,7 +79,10 @@ fn enrolled_edges_name_cannot_be_taken_by_a_lake_and_is_freed_by_removal() {
     // Once it was removed, its name is free.
     world.ok(
         person("user:admin"),
-        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-1".parse().expect("id") }),
+        Command::Fleet(fleet::FleetCommand::RemoveNode {
+            completed_drain: None,
+            name: "edge-1".parse().expect("id"),
+        }),
     );
     assert!(world.state.edge_config(None).nodes.is_empty());
     world.enroll("edge-1", NodeKind::Edge, Some("prod"), EventHash([2; 32])).expect("a new one");
@@ -96,8 +99,10 @@ fn removed_nodes_name_is_reusable_only_in_the_same_environment() {
         }),
     );
     world.enroll("edge-7", NodeKind::Edge, Some("prod"), OTHER).expect("enrolled");
-    let remove =
-        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-7".parse().expect("id") });
+    let remove = Command::Fleet(fleet::FleetCommand::RemoveNode {
+        completed_drain: None,
+        name: "edge-7".parse().expect("id"),
+    });
     world.ok(person("user:admin"), remove);
     let hash = EventHash([2; 32]);
     let refused =
@@ -129,7 +134,10 @@ fn lake_config_tracks_enrolled_edges_without_a_new_epoch() {
     assert!(world.state.edge_config(prod().as_ref()).nodes.is_empty(), "edges know no edges");
     world.ok(
         person("user:admin"),
-        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-2".parse().expect("id") }),
+        Command::Fleet(fleet::FleetCommand::RemoveNode {
+            completed_drain: None,
+            name: "edge-2".parse().expect("id"),
+        }),
     );
     assert_eq!(world.state.edge_config(None).nodes.len(), 1);
     assert_eq!(world.state.epoch, epoch, "no decision depends on it");
@@ -144,7 +152,10 @@ fn edge_config_lists_the_enrolled_lakes() {
     assert_eq!(lake.key, key_of(OTHER).0);
     world.ok(
         person("user:admin"),
-        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "lake-1".parse().expect("id") }),
+        Command::Fleet(fleet::FleetCommand::RemoveNode {
+            completed_drain: None,
+            name: "lake-1".parse().expect("id"),
+        }),
     );
     assert!(known(&world).is_empty());
 }
@@ -195,7 +206,12 @@ fn departure_records_the_event_that_replaced_or_removed_a_node_key() {
             .find_node_departure(&name, &key_of(key))
             .map(|(event, gone)| (event, gone.replaced))
     };
-    let remove = || Command::Fleet(fleet::FleetCommand::RemoveNode { name: name.clone() });
+    let remove = || {
+        Command::Fleet(fleet::FleetCommand::RemoveNode {
+            completed_drain: None,
+            name: name.clone(),
+        })
+    };
     assert_eq!(
         (gone(&world, HASH), gone(&world, OTHER)),
         (None, None),

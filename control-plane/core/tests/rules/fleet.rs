@@ -15,7 +15,7 @@ fn column(name: &str) -> ColumnRef {
     ColumnRef { schema: "public".into(), relation: "customers".into(), column: name.into() }
 }
 
-fn detected(name: &str, tag: Option<&str>) -> ColumnClassification {
+pub(crate) fn detected(name: &str, tag: Option<&str>) -> ColumnClassification {
     ColumnClassification {
         column: column(name),
         tag: tag.map(|t| t.parse().expect("tag")),
@@ -30,7 +30,7 @@ fn detected(name: &str, tag: Option<&str>) -> ColumnClassification {
     }
 }
 
-fn report(columns: Vec<ColumnClassification>) -> Command {
+pub(crate) fn report(columns: Vec<ColumnClassification>) -> Command {
     Command::Databases(databases::DatabaseCommand::ReportClassification {
         database: "shop".parse().expect("id"),
         columns,
@@ -55,7 +55,7 @@ fn a_report_logs_only_its_differences() {
         database,
         columns: changed,
         removed: vec![column("c")],
-        is_continuation: false,
+        newly_sensitive: vec!["public.customers.b".to_owned()],
     };
     assert_eq!(events, [expected]);
 }
@@ -326,8 +326,10 @@ fn enrolment_with_invalid_host_names_is_refused() {
 fn removed_edge_cannot_report_classifications() {
     let mut world = World::new();
     world.ok(node("edge-1"), report(vec![]));
-    let remove =
-        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-1".parse().expect("id") });
+    let remove = Command::Fleet(fleet::FleetCommand::RemoveNode {
+        completed_drain: None,
+        name: "edge-1".parse().expect("id"),
+    });
     world.ok(person("user:admin"), remove.clone());
     assert!(matches!(world.refused(person("user:admin"), remove), Refusal::NotFound { .. }));
     assert!(matches!(world.refused(node("edge-1"), report(vec![])), Refusal::Forbidden { .. }));

@@ -16,6 +16,7 @@ mod key_rotation;
 mod later_runs;
 mod leaving;
 mod log;
+mod long_life;
 mod operations;
 mod oversight;
 mod passwords;

@@ -64,6 +64,29 @@ fn drain(name: &str, deadline_ms: u64) -> Command {
 }
 
 #[test]
+fn a_report_from_an_earlier_drain_does_not_prevent_the_gap() {
+    let mut world = World::new();
+    let name: writ_model::EdgeId = "edge-1".parse().expect("id");
+    let drain_again = |world: &mut World| {
+        world.ok(person("user:admin"), drain("edge-1", 1_000));
+        world.state.nodes.get(&name).and_then(|node| Some(node.drain.as_ref()?.event))
+    };
+    let earlier = drain_again(&mut world);
+    world.ok(
+        person("user:admin"),
+        Command::Fleet(fleet::FleetCommand::ResumeEdge { name: name.clone() }),
+    );
+    let current = drain_again(&mut world);
+
+    let records_gap = |completed_drain| {
+        let remove = fleet::FleetCommand::RemoveNode { name: name.clone(), completed_drain };
+        let events = world.clone().ok(person("user:admin"), Command::Fleet(remove));
+        matches!(events[..], [writ_control_core::Event::NodeRemoved { gap: Some(_), .. }])
+    };
+    assert_eq!([None, earlier, current].map(records_gap), [true, true, false]);
+}
+
+#[test]
 fn an_edge_is_drained_until_it_is_resumed() {
     let mut world = World::new();
     let epoch = world.state.epoch;

@@ -171,7 +171,10 @@ fn restore_recovers_edge_removals_and_sensitive_tags_from_a_node() {
     copy.ok(node("edge-1"), report(seen));
     let mut later = copy.clone();
     let edge = "edge-2".parse().expect("id");
-    later.ok(person("user:admin"), Command::Fleet(fleet::FleetCommand::RemoveNode { name: edge }));
+    later.ok(
+        person("user:admin"),
+        Command::Fleet(fleet::FleetCommand::RemoveNode { completed_drain: None, name: edge }),
+    );
     later.ok(
         person("user:ben"),
         Command::Databases(databases::DatabaseCommand::OverrideClassification {

@@ -104,7 +104,7 @@ fn slow_running_approval_is_evictable_once_its_edge_is_removed_or_expired() {
                 let name = "edge-2".parse().expect("id");
                 world.ok(
                     person("user:admin"),
-                    Command::Fleet(fleet::FleetCommand::RemoveNode { name }),
+                    Command::Fleet(fleet::FleetCommand::RemoveNode { completed_drain: None, name }),
                 );
             }
             // It never came for another certificate.

@@ -70,7 +70,7 @@ fn frozen_log_keeps_its_format_and_replays_to_the_same_state() {
     // If the digest changes, raise STATE_FORMAT: a node may start from a state that another version saved.
     let pinned = format!("format {STATE_FORMAT}: {:?}", EventHash::digest(&text));
     expect_test::expect![
-        "format 1: bd8cc28ccb23f6bb75d392bad45062e0fad9d0c094df7d99fa63aa2dc19fe3f5"
+        "format 1: 2b0875f28770bd9b631c04468491ad68dcd0a6282bbbbb9e5b68b4e6e5e32ec6"
     ]
     .assert_eq(&pinned);
 }

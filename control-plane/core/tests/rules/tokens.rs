@@ -54,8 +54,8 @@ fn token_can_be_revoked_by_its_issuer_or_an_administrator() {
         Refusal::NotFound { .. }
     ));
     assert_eq!(outstanding_tokens(&world), ["tok-3"]);
-    // What has expired needs no mention.
-    world.advance_ms(60_000);
+    // What has certainly expired needs no mention.
+    world.work_for_hours(5);
     issue_as(&mut world, "user:dana", "tok-4", "agent:copilot");
     world.ok(person("user:dana"), revoke("tok-4"));
     assert!(outstanding_tokens(&world).is_empty());

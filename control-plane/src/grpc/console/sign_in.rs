@@ -6,6 +6,7 @@
 
 use tonic::Status;
 use writ_control_core::EventHash;
+use writ_control_core::cluster::STEP_BACK_TOLERANCE;
 use writ_model::{DurationMs, PrincipalKind, Secret, Timestamp};
 use writ_proto::v1;
 
@@ -24,6 +25,11 @@ const LINKS_PER_USER_MAX: usize = 16;
 /// Returns the proof for the console at `url`. It is empty, and so invalid, if encryption fails.
 pub(crate) fn create_console_proof(keys: &ControlPlaneKeys, url: &str) -> String {
     keys.current_key_set().client_values.seal(PROOF_SEALING_PURPOSE, &url).unwrap_or_default()
+}
+
+/// Returns false if the link has expired, or if the clock has gone back to before its issue.
+fn is_usable(link: &PendingLink, now: Timestamp) -> bool {
+    now < link.expires_at && link.expires_at <= now.plus(LINK_LIFETIME).plus(STEP_BACK_TOLERANCE)
 }
 
 impl AdminHandler {
@@ -69,7 +75,7 @@ impl AdminHandler {
 
         // Discard expired links, then limit the number of unused links that one user can have.
         let mut pending = self.links.pending.lock();
-        pending.retain(|_, link| link.expires_at > now);
+        pending.retain(|_, link| is_usable(link, now));
         let unused_links = pending.values().filter(|link| link.user == user).count();
         if unused_links >= LINKS_PER_USER_MAX {
             return Err(Status::failed_precondition(
@@ -93,7 +99,7 @@ impl AdminHandler {
         self.verify_console_proof(&request.console)?;
         let link = self.links.pending.lock().remove(&EventHash::digest(request.code.as_bytes()));
         let link = link.filter(|link| link.oauth_binding == request.oauth_binding);
-        let link = link.filter(|link| link.expires_at > self.leader.now()).ok_or_else(|| {
+        let link = link.filter(|link| is_usable(link, self.leader.now())).ok_or_else(|| {
             Status::permission_denied(
                 "this link was already used or has expired; run `writ console` for a new one",
             )

@@ -82,6 +82,7 @@ impl AdminHandler {
             expires_at: now.plus(DurationMs(request.valid_ms)),
             deployment: None,
             job: None,
+            is_mcp_only: !request.oauth_binding.is_empty(),
         };
 
         // A run's starter acts for itself. Its records name the job as their purpose.

@@ -43,6 +43,8 @@ pub(super) struct StreamFold {
 pub(super) struct Edge {
     enrolled: Moment,
     removed: Option<Moment>,
+    /// True if the lake may have lacked some of its records at the removal.
+    has_gap: bool,
 }
 
 impl StreamCount {
@@ -110,7 +112,7 @@ impl StreamFold {
             &self.totals
         };
 
-        let complete_by_edge = self.completeness_by_edge(edges, settings.period_end);
+        let complete_by_edge = self.completeness_by_edge(edges, settings);
         let to_row = |source: &str, stream: &StreamCount| StreamRow {
             source: source.into(),
             first_seq: stream.first_seq,
@@ -141,12 +143,14 @@ impl StreamFold {
         rows
     }
 
-    /// Returns, for each of `edges`, whether its records reach the time `end`.
+    /// Returns, for each of `edges`, whether its records reach the end of the period.
     fn completeness_by_edge<'e>(
         &self,
         edges: &'e BTreeMap<String, Edge>,
-        end: Moment,
+        settings: &PeriodSettings,
     ) -> BTreeMap<&'e str, bool> {
+        let end = settings.period_end;
+
         // An edge can write several streams.
         let mut latest_by_edge: BTreeMap<&str, i64> = BTreeMap::new();
         for (source, stream) in &self.totals {
@@ -160,7 +164,10 @@ impl StreamFold {
             let has_reported = latest_micros.is_some_and(|latest| *latest >= end.micros());
             // A removed edge cannot report anything later.
             let is_removed = edge.removed.is_some_and(|time| time < end);
-            complete_by_edge.insert(name.as_str(), has_reported || is_removed);
+            let has_lost_records =
+                edge.has_gap && edge.removed.is_some_and(|time| time >= settings.period_start);
+            complete_by_edge
+                .insert(name.as_str(), has_reported || (is_removed && !has_lost_records));
         }
         complete_by_edge
     }
@@ -179,13 +186,14 @@ pub(super) fn enrolled_edges(events: &[TimedEvent]) -> BTreeMap<String, Edge> {
             "node_enrolled" => {
                 let payload = event.payload();
                 if json_str_at(&payload, "/kind") == "edge" {
-                    let edge = Edge { enrolled: event.at, removed: None };
+                    let edge = Edge { enrolled: event.at, removed: None, has_gap: false };
                     edges.insert(json_str_at(&payload, "/name").to_owned(), edge);
                 }
             }
             "node_removed" => {
                 if let Some(edge) = edges.get_mut(json_str_at(&event.payload(), "/name")) {
                     edge.removed = Some(event.at);
+                    edge.has_gap |= !json_str_at(&event.payload(), "/gap").is_empty();
                 }
             }
             _ => {}

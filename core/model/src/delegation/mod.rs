@@ -41,6 +41,9 @@ pub struct Delegation {
     /// Set for a run of a job. Its starter is the person, and acts without an agent or a budget.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobName>,
+    /// True if an MCP client got it on the consent page. Its token is then no password for database clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_mcp_only: bool,
 }
 
 /// The four quantities that a delegation's budget limits.

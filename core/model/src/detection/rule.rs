@@ -14,9 +14,16 @@ const TITLE_BYTES_MAX: usize = 100;
 const INTERVAL_SECONDS: RangeInclusive<u64> = 1..=24 * 60 * 60;
 const TIMEOUT_SECONDS: RangeInclusive<u64> = 1..=10 * 60;
 const DEFAULT_TIMEOUT: DurationMs = DurationMs::from_seconds(60);
-const SETTINGS: [&str; 6] = ["title", "severity", "interval", "key", "on", "timeout"];
-/// The variables that a run replaces with the lake indexes of its first and last record. psql has the same syntax.
-const VARIABLES: [&str; 2] = [":first_record", ":last_record"];
+const HISTORY_SECONDS: RangeInclusive<u64> = 60..=366 * 24 * 60 * 60;
+/// A statement's intent can precede its outcome by a day.
+const DEFAULT_HISTORY: DurationMs = DurationMs::from_seconds(2 * 24 * 60 * 60);
+const SETTINGS: [&str; 7] = ["title", "severity", "interval", "key", "on", "timeout", "history"];
+/// The variables that a run replaces with lake indexes. psql has the same syntax.
+const VARIABLES: [(&str, QueryPart); 3] = [
+    (":first_record", QueryPart::FirstRecord),
+    (":last_record", QueryPart::LastRecord),
+    (":history_record", QueryPart::HistoryRecord),
+];
 /// The kinds of record that `on` may name.
 const RECORD_KINDS: [&str; 15] = [
     "connection_refused",
@@ -91,6 +98,8 @@ pub struct DetectionRule {
     pub interval: DurationMs,
     /// The longest time that one run may take.
     pub timeout: DurationMs,
+    /// The period before a run's first record that its query looks back on, if it uses `:history_record`.
+    pub history: Option<DurationMs>,
     /// The result columns that identify an alert. Rows with the same values in them are repeats.
     pub key: Vec<String>,
     /// The kinds of record of which one must be new, or else a run is skipped. Empty means that no run is skipped.
@@ -102,8 +111,9 @@ pub struct DetectionRule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum QueryPart {
     Text(String),
-    /// An index into [`VARIABLES`].
-    Variable(usize),
+    FirstRecord,
+    LastRecord,
+    HistoryRecord,
 }
 
 impl DetectionRule {
@@ -143,6 +153,11 @@ impl DetectionRule {
             None => DEFAULT_TIMEOUT,
         };
 
+        let history = match find_setting(&settings, "history") {
+            Some(history_text) => parse_duration("history", history_text, HISTORY_SECONDS)?,
+            None => DEFAULT_HISTORY,
+        };
+
         let key_columns = require_setting(&settings, "key")?;
         let query = split_query(text)?;
         Ok(Self {
@@ -151,6 +166,7 @@ impl DetectionRule {
             severity,
             interval,
             timeout,
+            history: query.contains(&QueryPart::HistoryRecord).then_some(history),
             key: split_setting_list(key_columns),
             record_kinds,
             query,
@@ -159,15 +175,18 @@ impl DetectionRule {
 
     /// Returns the query of one run over the records with these lake indexes. Its comment is what the table
     /// `detection_runs` shows. It returns one row more than a run may have.
+    ///
+    /// `history_start` is the lake index at which [`Self::history`] begins.
     #[must_use]
-    pub fn query_for_records(&self, records: &RangeInclusive<u64>) -> String {
+    pub fn query_for_records(&self, records: &RangeInclusive<u64>, history_start: u64) -> String {
         let name = &self.name;
         let first = records.start();
         let last = records.end();
         let text = self.query.iter().map(|part| match part {
             QueryPart::Text(text) => text.clone(),
-            QueryPart::Variable(0) => first.to_string(),
-            QueryPart::Variable(_) => last.to_string(),
+            QueryPart::FirstRecord => first.to_string(),
+            QueryPart::LastRecord => last.to_string(),
+            QueryPart::HistoryRecord => history_start.to_string(),
         });
         let text = text.collect::<String>();
         let limit = FINDING_ROWS_MAX + 1;
@@ -288,7 +307,7 @@ fn split_query(text: &str) -> Result<Vec<QueryPart>, String> {
     }
     parts.push(QueryPart::Text(sql_since_variable));
 
-    check_uses_all_variables(&parts)?;
+    check_uses_record_range(&parts)?;
     Ok(parts)
 }
 
@@ -308,8 +327,8 @@ fn match_comment(text: &str) -> Result<Option<(usize, char)>, String> {
 
 /// Returns the length of the variable that starts `text`, and the query part that stands for it.
 fn match_variable(text: &str) -> Option<(usize, QueryPart)> {
-    let (index, name) = VARIABLES.iter().enumerate().find(|(_, name)| text.starts_with(**name))?;
-    Some((name.len(), QueryPart::Variable(index)))
+    let (name, part) = VARIABLES.into_iter().find(|(name, _)| text.starts_with(name))?;
+    Some((name.len(), part))
 }
 
 /// Returns the length of the quoted string or name that starts `text`, including its quotes.
@@ -319,9 +338,9 @@ fn quoted_text_length(text: &str) -> Result<Option<usize>, String> {
     Ok(Some(length))
 }
 
-/// Checks that a query uses all the variables, which limit a run to the new records.
-fn check_uses_all_variables(parts: &[QueryPart]) -> Result<(), String> {
-    if (0..VARIABLES.len()).all(|index| parts.contains(&QueryPart::Variable(index))) {
+/// Checks that a query uses the variables that limit a run to the new records.
+fn check_uses_record_range(parts: &[QueryPart]) -> Result<(), String> {
+    if parts.contains(&QueryPart::FirstRecord) && parts.contains(&QueryPart::LastRecord) {
         return Ok(());
     }
     Err("each run would report the same records; add `lake_index BETWEEN :first_record AND :last_record`".to_owned())
@@ -355,7 +374,7 @@ mod tests {
     fn variables_are_replaced_outside_quotes_and_comments() {
         let text =
             format!("{HEADER}SELECT ':last_record;' /* it's */ FROM t WHERE {RANGE}; -- end");
-        let query = parse(&text).expect("a rule").query_for_records(&(3..=7));
+        let query = parse(&text).expect("a rule").query_for_records(&(3..=7), 0);
         let expected = "SELECT /* drops 3 7 */ * FROM (\nSELECT ':last_record;'   FROM t WHERE lake_index BETWEEN 3 AND 7\n) AS findings LIMIT 1001";
         assert_eq!(query, expected);
     }

@@ -31,6 +31,15 @@ pub fn authorize_connection(
     subject: &PolicySubject<'_>,
     context: &RequestContext,
 ) -> Result<Limits, Denial> {
+    let is_mcp_only = context.delegated.as_ref().is_some_and(|it| it.delegation.is_mcp_only);
+    if is_mcp_only && context.channel == writ_model::SessionChannel::Native {
+        return Err(Denial {
+            reason: "this token was issued to an MCP client, and works only with the MCP server"
+                .into(),
+            next_step: "start the agent with `writ agent run` to give it a database login".into(),
+        });
+    }
+
     let decision = policies.decide_connect(subject, context);
     match decision.verdict {
         Verdict::Allow => {}

@@ -102,6 +102,7 @@ impl Edge {
                 expires_at: NOW.plus(DurationMs(1_000)),
                 deployment: None,
                 job: None,
+                is_mcp_only: false,
             };
             Arc::new(DelegatedContext { delegation: delegation.into(), has_read: [].into() })
         });

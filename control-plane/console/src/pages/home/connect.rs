@@ -50,7 +50,7 @@ pub(crate) async fn issue_token(
     Query(query): Query<ConnectQuery>,
 ) -> PageResult<Response> {
     let database = user.find_database(&query.database).await?;
-    login::check_link_sign_in_is_recent(&user.session, user.now())?;
+    login::check_link_sign_in_is_recent(&user.session)?;
     match user.issue_connection_token(&database.environment, String::new()).await? {
         None => login::renew_login(&user, StepUpAction::Connect(query.database)).await,
         token => Ok(render_page(&user, &database, token).await?.into_response()),

@@ -47,7 +47,7 @@ pub(crate) async fn show_link(Extension(user): CurrentUser, headers: HeaderMap) 
 }
 
 pub(crate) async fn issue_code(Extension(user): CurrentUser) -> PageResult<Response> {
-    login::check_link_sign_in_is_recent(&user.session, user.now())?;
+    login::check_link_sign_in_is_recent(&user.session)?;
     match SlackLinkCalls(&user).issue_code(String::new()).await? {
         None => login::renew_login(&user, StepUpAction::LinkSlack).await,
         code => Ok(render_page(&user, code).await?.into_response()),

@@ -227,6 +227,7 @@ fn build_delegation(
         budget: DelegationAmounts::default(),
         expires_at: until,
         job: None,
+        is_mcp_only: false,
         deployment: Some(Box::new(DeploymentTerms {
             database: request.database.clone(),
             allowance: deployment.allowance.clone(),
@@ -265,7 +266,7 @@ fn summarize_start(
 }
 
 /// Returns the events that end a running deployment and its sessions.
-pub(super) fn end_events(approval: &Approval, reason: &str) -> Vec<Event> {
+pub(crate) fn end_events(approval: &Approval, reason: &str) -> Vec<Event> {
     if !approval.is_deploying() {
         return Vec::new();
     }

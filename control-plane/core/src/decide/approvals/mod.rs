@@ -4,7 +4,7 @@
 pub(super) mod access;
 mod config_changes;
 mod confirmation;
-mod deployments;
+pub(super) mod deployments;
 mod exposures;
 mod grants;
 pub(crate) mod join;

@@ -75,7 +75,7 @@ pub(super) fn decide_detection_report(
     if reported.is_empty() && removed.is_empty() && state.classifications.contains_key(key) {
         return Ok(Vec::new());
     }
-    Ok(split_report_into_events(key, reported, &removed))
+    Ok(split_report_into_events(key, state.classifications.get(key), reported, &removed))
 }
 
 /// Returns the events that bring back the column tags that a restore from a backup has lost.
@@ -138,14 +138,15 @@ fn adopt_detected_tags(
         }
     }
 
-    events.extend(split_report_into_events(database, detected, &[]));
+    events.extend(split_report_into_events(database, Some(stored), detected, &[]));
     events
 }
 
 /// Splits a report into several events. A database with 100,000 columns is common, and does not fit
-/// in one.
+/// in one. `stored` is `None` for the first report.
 fn split_report_into_events(
     database: &DatabaseKey,
+    stored: Option<&ClassifiedColumns>,
     columns: Vec<ColumnClassification>,
     removed: &[ColumnRef],
 ) -> Vec<Event> {
@@ -173,12 +174,28 @@ fn split_report_into_events(
     for (index, columns) in parts.into_iter().enumerate() {
         events.push(Event::ClassificationDetected {
             database: database.clone(),
+            newly_sensitive: stored.map(|it| newly_sensitive(it, &columns)).unwrap_or_default(),
             columns,
             removed: removed_parts.get(index).copied().unwrap_or_default().to_vec(),
-            is_continuation: index > 0,
         });
     }
     events
+}
+
+/// Returns the names of the `reported` columns that have a tag, and that have none in `stored`.
+fn newly_sensitive(stored: &ClassifiedColumns, reported: &[ColumnClassification]) -> Vec<String> {
+    let is_sensitive = |entry: &ColumnClassification| {
+        entry.tag.as_ref().is_some_and(|tag| tag.as_str() != writ_model::mask::UNCLASSIFIED)
+    };
+
+    let mut names = Vec::new();
+    for entry in reported {
+        let ColumnRef { schema, relation, column } = &entry.column;
+        if is_sensitive(entry) && !stored.find_detected(&entry.column).is_some_and(is_sensitive) {
+            names.push(format!("{schema}.{relation}.{column}"));
+        }
+    }
+    names
 }
 
 /// Overrides a column's classification. If `ahead` is true, the column and the tag need not exist

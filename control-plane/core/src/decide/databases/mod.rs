@@ -9,7 +9,7 @@ use writ_model::config::{
 use writ_model::database_reference::qualified_name;
 use writ_model::limited_role::RoleSettings;
 use writ_model::role::ROLE_RULES_MAX;
-use writ_model::{DatabaseKey, DatabaseName, EnvironmentName};
+use writ_model::{DatabaseKey, DatabaseName, DurationMs, EnvironmentName};
 
 use super::confusable_names;
 use crate::command::CommandContext;
@@ -282,8 +282,18 @@ fn allocate_database_key(
     Ok(DatabaseKey::from_unique_name(&database.name))
 }
 
+/// The shortest staleness limit. An edge hears from the control plane every two seconds.
+const STALENESS_MIN: DurationMs = DurationMs::from_seconds(5);
+
 fn decide_set_environment(state: &ControlState, new: &Environment) -> Result<Vec<Event>, Refusal> {
     check_login_options(&new.logins)?;
+    if new.staleness_max < STALENESS_MIN {
+        let minimum = STALENESS_MIN.describe();
+        return Err(Refusal::Invalid(format!(
+            "the staleness limit must be at least {minimum}, or a healthy edge would exceed it between two heartbeats"
+        )));
+    }
+
     let known = state.environments.get(&new.name);
     if known.is_none() {
         let all = state.environments.keys().map(EnvironmentName::as_str);

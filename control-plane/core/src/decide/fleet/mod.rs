@@ -6,7 +6,7 @@ pub(crate) mod reconcile;
 mod workloads;
 
 use writ_model::config::EdgeConfig;
-use writ_model::{EdgeId, Timestamp};
+use writ_model::{EdgeId, EventSeq, Timestamp};
 
 use self::enrolment::{EnrolmentParams, JoinTokenParams};
 use super::restore;
@@ -20,7 +20,7 @@ use crate::state::callers::{
     require_system_caller,
 };
 use crate::state::restore::{is_newest_version, needs_restore_declaration};
-use crate::types::actor::ActorName;
+use crate::types::actor::{ActorName, NodeKind};
 use crate::types::refusal::Refusal;
 use crate::types::restore::HeldConfigVersion;
 use crate::types::text::check_length;
@@ -73,15 +73,15 @@ pub(super) fn decide(
         FleetCommand::RenewNode { certificate_expires_at, key } => {
             enrolment::renew_node_certificate(state, actor, *certificate_expires_at, *key)
         }
-        FleetCommand::RemoveNode { name } => check_admin().and_then(|()| remove_node(state, name)),
+        FleetCommand::RemoveNode { name, completed_drain } => {
+            remove_node(state, actor, name, *completed_drain)
+        }
 
         // After the event log is restored from a backup, nodes can hold a newer configuration than
         // the log has. These commands record that, or report records that differ from the lake's.
         FleetCommand::PassEpoch { node_version, node_config } => require_node_caller(state, actor)
             .map(|_| advance_epoch_past(state, at, *node_version, node_config.as_deref())),
-        FleetCommand::GoOnFromCopy => {
-            require_system_caller(actor).map(|()| restore::events_for_declared_restore(state))
-        }
+        FleetCommand::GoOnFromCopy => declare_restore(state, actor),
         FleetCommand::NoteNodeAhead { node, node_version, is_declared } => {
             require_system_caller(actor)?;
             Ok(restore::events_for_node_ahead_of_log(state, at, node, *node_version, *is_declared))
@@ -106,9 +106,27 @@ pub(super) fn decide(
     }
 }
 
-fn remove_node(state: &ControlState, name: &EdgeId) -> Result<Vec<Event>, Refusal> {
-    state.nodes.get(name).ok_or_else(|| enrolment::unknown_node_refusal(name))?;
-    Ok(vec![Event::NodeRemoved { name: name.clone() }])
+fn declare_restore(state: &ControlState, actor: &ActorName) -> Result<Vec<Event>, Refusal> {
+    require_system_caller(actor)?;
+    Ok(restore::events_for_declared_restore(state))
+}
+
+/// A removal is never delayed, because the node may be compromised.
+fn remove_node(
+    state: &ControlState,
+    actor: &ActorName,
+    name: &EdgeId,
+    completed_drain: Option<EventSeq>,
+) -> Result<Vec<Event>, Refusal> {
+    require_group_member(state, actor, &[GROUP_ADMINS])?;
+    let node = state.nodes.get(name).ok_or_else(|| enrolment::unknown_node_refusal(name))?;
+
+    let is_empty = node.drain.as_ref().is_some_and(|drain| Some(drain.event) == completed_drain);
+    let may_lose_records = node.kind == NodeKind::Edge && !is_empty;
+    let gap = may_lose_records.then(|| {
+        format!("{name} was removed, and had not confirmed that the lake has all of its records")
+    });
+    Ok(vec![Event::NodeRemoved { name: name.clone(), gap }])
 }
 
 /// Handles a node that holds a newer configuration version (`held`) than the event log knows, which

@@ -55,7 +55,7 @@ pub(super) fn revocation_events(
     // A node that has left is removed again, unless its name now belongs to another key.
     for (name, key) in known.departed_nodes.iter() {
         if state.nodes.get(name).is_some_and(|node| node.is_bound_to_key(&EventHash(*key))) {
-            events.push(Event::NodeRemoved { name: name.clone() });
+            events.push(Event::NodeRemoved { name: name.clone(), gap: None });
         }
     }
 

@@ -1,10 +1,10 @@
 //! The list of the events that need no second administrator.
 
-use writ_model::config::{ColumnClassification, Environment, StaleConfigAction};
+use writ_model::config::{Environment, StaleConfigAction};
 use writ_model::delegation::untrusted_text::{TRUSTED_TEXT, UNTRUSTED_TEXT};
 use writ_model::login::LoginOptions;
 use writ_model::mask::is_safe_view_tag;
-use writ_model::{ColumnRef, DatabaseKey, PrincipalId, PrincipalKind, Tag};
+use writ_model::{ColumnRef, DatabaseKey, DurationMs, PrincipalId, PrincipalKind, Tag};
 
 use crate::event::{Event, approval_events, deployment_events, slack_events};
 use crate::state::ControlState;
@@ -12,6 +12,9 @@ use crate::types::actor::NodeKind;
 use crate::types::federation::ExternalAccount;
 use crate::types::federation::trust::TrustRemoval;
 use crate::types::identity::tokens::IssuedToken;
+
+/// The shortest staleness limit that one administrator can set.
+const UNAPPROVED_STALENESS_MIN: DurationMs = DurationMs::from_seconds(30);
 
 /// A pattern that matches the events that only reduce access.
 macro_rules! reductions {
@@ -26,6 +29,7 @@ macro_rules! reductions {
             | Event::EdgeDrained { .. }
             | Event::ControlNodeRemoved { .. }
             | Event::KeysRetired {}
+            | Event::ClockSetBack { .. }
             | Event::TwoAdministratorRuleSet { enabled: true, .. }
     };
 }
@@ -35,6 +39,7 @@ macro_rules! logins {
     () => {
         Event::LoggedIn { .. }
             | Event::InvitationUsed { .. }
+            | Event::LoginKeyUsed { .. }
             | Event::LoginNameDiffered { .. }
             | Event::ScimUserSet { .. }
             | Event::ScimGroupSet { .. }
@@ -78,6 +83,7 @@ macro_rules! records_and_maintenance {
             | Event::ReviewItemsAdded { .. }
             | Event::MembershipReviewed { .. }
             | Event::CommandRefused { .. }
+            | Event::AdministratorChanged { .. }
             | Event::GroupAdded { .. }
             | Event::LevelRaised { .. }
             | Event::KeysStaged { .. }
@@ -130,8 +136,10 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         }
         // A database that is removed and added again has lost the tags that were set by hand.
         Event::DatabaseRemoved { name } => count_protective_tags(state, name) > 0,
-        Event::ClassificationOverridden { database, classification } => {
-            override_may_widen_access(state, database, classification)
+        // Any other tag ends the screening of the column for the readers of that tag. That holds for a name that is marked
+        // as harmless too, because the mark may belong to a column that is gone.
+        Event::ClassificationOverridden { classification, .. } => {
+            classification.tag.as_ref().is_none_or(|tag| tag.as_str() != UNTRUSTED_TEXT)
         }
         // Removing a manual tag removes its protection, if it gave any.
         Event::ClassificationReset { database, column } => {
@@ -142,7 +150,7 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
             !settings.covers(&state.log.monitoring.disclosure_index)
         }
         // Without the lake, nobody sees the audit records.
-        Event::NodeRemoved { name } => {
+        Event::NodeRemoved { name, .. } => {
             state.nodes.get(name).is_none_or(|node| node.kind != NodeKind::Edge)
         }
 
@@ -187,20 +195,6 @@ pub(super) fn is_reviewed_reduction(
     };
     let old = state.groups_of(member);
     groups.is_subset(&old) && old.difference(groups).all(is_reviewed)
-}
-
-fn override_may_widen_access(
-    state: &ControlState,
-    database: &DatabaseKey,
-    new: &ColumnClassification,
-) -> bool {
-    match new.tag.as_ref().map(Tag::as_str) {
-        None | Some(TRUSTED_TEXT) => true,
-        Some(_) if new.tag.as_ref().is_some_and(is_safe_view_tag) => true,
-        Some(UNTRUSTED_TEXT) => false,
-        // A new tag ends the screening of the column for the readers of that tag.
-        Some(_) => !is_marked_harmless(state, database, &new.column),
-    }
 }
 
 fn changes_only_unguarded_groups(
@@ -250,7 +244,10 @@ fn is_at_least_as_strict(old: &Environment, new: &Environment) -> bool {
         StaleConfigAction::ReadOnly => 1,
         StaleConfigAction::GoOn => 2,
     };
-    *staleness_max <= old.staleness_max
+    // A short limit stops the edges at every change of the leader, and undoing it would need two administrators.
+    let staleness_min = old.staleness_max.min(UNAPPROVED_STALENESS_MIN);
+
+    (staleness_min..=old.staleness_max).contains(staleness_max)
         && leniency(when_stale) <= leniency(&old.when_stale)
         && (*protected || !old.protected)
         && (!connect || old.console.connect)
@@ -267,11 +264,6 @@ pub(super) fn find_column_override<'s>(
 ) -> Option<Option<&'s Tag>> {
     let mut overrides = state.classifications.get(database)?.overrides.iter();
     overrides.find(|it| it.column == *column).map(|it| it.tag.as_ref())
-}
-
-/// Returns true if a column is marked as harmless by hand, and so is neither masked nor screened.
-fn is_marked_harmless(state: &ControlState, database: &DatabaseKey, column: &ColumnRef) -> bool {
-    find_column_override(state, database, column) == Some(None)
 }
 
 /// Returns the number of a database's overrides and flows that protect a column. No scan would find them again.

@@ -174,7 +174,7 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
         Event::TrustRemoved { removal } => effect_of_removing_trust(state, removal),
         Event::ChannelSet { channel: new } => channel_effect(&new.name, Some(new)),
         Event::ChannelRemoved { name } => channel_effect(name, None),
-        Event::NodeRemoved { name } => {
+        Event::NodeRemoved { name, .. } => {
             let key = state.nodes.get(name).map(|node| node.key);
             Effect::from_description(format!("remove the node {name}"), key)
         }

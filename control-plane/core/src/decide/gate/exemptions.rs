@@ -144,7 +144,9 @@ fn is_cluster_command_exempt(command: &ClusterCommand, event: &Event) -> bool {
         ClusterCommand::InviteNode { .. } => matches!(event, Event::ControlNodeInvited { .. }),
 
         // These cause no guarded event while the rule is on.
-        ClusterCommand::JoinNode { .. } | ClusterCommand::Keys(KeyCommand::Retire) => false,
+        ClusterCommand::SetClockBack { .. }
+        | ClusterCommand::JoinNode { .. }
+        | ClusterCommand::Keys(KeyCommand::Retire) => false,
 
         // Only principals send these.
         ClusterCommand::RemoveNode { .. }
@@ -251,6 +253,7 @@ fn is_identity_command_exempt(command: &IdentityCommand, event: &Event) -> bool 
         | IdentityCommand::SetPassword { .. }
         | IdentityCommand::RemovePassword { .. }
         | IdentityCommand::UseInvitation { .. }
+        | IdentityCommand::UseLoginKey { .. }
         | IdentityCommand::IssueToken { .. }
         | IdentityCommand::RevokeToken { .. }
         | IdentityCommand::EndRun { .. }

@@ -3,7 +3,9 @@
 //! It turns on when a second person has logged in as an administrator. Nothing that happens to an administrator turns it
 //! off.
 
-use writ_model::PrincipalId;
+use std::collections::{BTreeMap, BTreeSet};
+
+use writ_model::{GroupName, PrincipalId};
 
 use crate::GROUP_ADMINS;
 use crate::command::Submission;
@@ -13,7 +15,9 @@ use crate::state::ControlState;
 use crate::state::callers::require_human_admin;
 use crate::types::actor::ActorName;
 use crate::types::gate::RuleOptions;
-use crate::types::identity::administrator_rule::{BOOTSTRAP_USER, RuleChangeCause};
+use crate::types::identity::administrator_rule::{
+    AdministratorChange, BOOTSTRAP_USER, RuleChangeCause,
+};
 use crate::types::refusal::Refusal;
 
 /// Returns true for a person who is an administrator and has logged in.
@@ -107,4 +111,38 @@ pub(crate) fn auto_enable_event(
         enabled: true,
         cause: RuleChangeCause::SecondAdministrator,
     })
+}
+
+/// Returns an event for each change that `events` make to the administrators. A detection rule then needs no earlier events.
+pub(crate) fn administrator_changes(state: &ControlState, events: &[Event]) -> Vec<Event> {
+    if state.principals.is_empty() {
+        return Vec::new();
+    }
+    let has_admins =
+        |groups: &BTreeSet<GroupName>| groups.iter().any(|it| it.as_str() == GROUP_ADMINS);
+
+    let mut memberships: BTreeMap<&PrincipalId, bool> = BTreeMap::new();
+    let mut changes = Vec::new();
+    for event in events {
+        let (id, groups) = match event {
+            Event::PrincipalAdded { principal } => (&principal.id, Some(&principal.groups)),
+            Event::PrincipalGroupsSet { id, groups } => (id, Some(groups)),
+            Event::PrincipalDisabled { id } | Event::PrincipalEnabled { id } => (id, None),
+            _ => continue,
+        };
+        let is_admin = memberships.entry(id).or_insert_with(|| has_admins(&state.groups_of(id)));
+
+        let change = match groups.map(has_admins) {
+            Some(true) if !*is_admin => AdministratorChange::Joined,
+            Some(false) if *is_admin => AdministratorChange::Left,
+            None if *is_admin && matches!(event, Event::PrincipalEnabled { .. }) => {
+                AdministratorChange::Enabled
+            }
+            None if *is_admin => AdministratorChange::Disabled,
+            Some(_) | None => continue,
+        };
+        *is_admin = change != AdministratorChange::Left;
+        changes.push(Event::AdministratorChanged { id: id.clone(), change });
+    }
+    changes
 }

@@ -126,6 +126,6 @@ pub(super) fn end_run(
     }
 
     let mut events = vec![Event::RunEnded { id: id.clone(), exit_status }];
-    events.extend(tokens::revoke(state, actor, at, id.as_str())?);
+    events.extend(tokens::revoke(state, actor, id.as_str())?);
     Ok(events)
 }

@@ -5,20 +5,25 @@
 
 use writ_model::config::TokenKey;
 use writ_model::ids::PrincipalKind;
-use writ_model::{PrincipalId, Timestamp};
+use writ_model::{DurationMs, PrincipalId, Timestamp};
 
 use super::{principals, tokens};
+use crate::command::CommandContext;
 use crate::event::Event;
 use crate::state::ControlState;
 use crate::state::callers::require_human_admin;
 use crate::types::actor::ActorName;
 use crate::types::hash::EventHash;
-use crate::types::identity::invitation::{INVITATION_LIFETIME_MAX, LOGIN_KEY_LIFETIME};
+use crate::types::identity::invitation::{
+    INVITATION_LIFETIME_MAX, LOGIN_KEY_LIFETIME, LOGIN_KEY_RENEWAL_PERIOD, USED_PROOFS_MAX,
+};
 use crate::types::identity::tokens::IssuedToken;
 use crate::types::refusal::Refusal;
 
 /// The maximum number of outstanding invitations.
 const INVITATIONS_MAX: usize = 10_000;
+/// The longest time for which a proof is accepted: its lifetime, and the tolerance for the signer's clock.
+const PROOF_VALIDITY_MAX: DurationMs = DurationMs::from_seconds(121);
 /// The length of a login key, in bytes.
 const KEY_BYTES: usize = 32;
 
@@ -120,6 +125,39 @@ pub(super) fn redeem(
 
     let expires_at = at.plus(LOGIN_KEY_LIFETIME);
     Ok(vec![Event::InvitationUsed { hash, key: key.clone(), expires_at, confirmed }])
+}
+
+/// Accepts a proof of the caller's key that was not used before, and renews the key if that is due.
+pub(super) fn use_login_key(
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    invitation: EventHash,
+    proof: EventHash,
+) -> Result<Vec<Event>, Refusal> {
+    let no_key = || Refusal::Invalid("the login key is no longer valid".to_owned());
+    let ActorName::Principal(id) = actor else { return Err(no_key()) };
+    state.resolve_actor_chain(id)?;
+    let mut keys = state.valid_login_keys(id, at).into_iter();
+    let key = keys.find(|key| key.invitation == invitation).ok_or_else(no_key)?;
+
+    if key.used_proofs.iter().any(|(used, _)| *used == proof) {
+        let required = "the holders of an unused login proof; log in again".to_owned();
+        return Err(Refusal::Forbidden { actor: actor.to_string(), required });
+    }
+
+    // No proof may be forgotten while it is still valid.
+    let is_valid = |used_at: Timestamp| (used_at..used_at.plus(PROOF_VALIDITY_MAX)).contains(&at);
+    if key.used_proofs.len() >= USED_PROOFS_MAX
+        && key.used_proofs.first().is_some_and(|(_, used_at)| is_valid(*used_at))
+    {
+        return Err(Refusal::Conflict(
+            "this machine has logged in too often; try again in two minutes".to_owned(),
+        ));
+    }
+
+    let is_due = key.expires_at.since(at) < LOGIN_KEY_RENEWAL_PERIOD;
+    let expires_at = if is_due { at.plus(LOGIN_KEY_LIFETIME) } else { key.expires_at };
+    Ok(vec![Event::LoginKeyUsed { id: id.clone(), invitation, proof, expires_at }])
 }
 
 /// Returns true for the Ed25519 points of order 1, 2, 4 and 8, in any encoding. Such a key accepts forged signatures.

@@ -77,11 +77,14 @@ pub(super) fn decide(
         IdentityCommand::UseInvitation { hash, key } => {
             invitation::redeem(state, actor, at, *hash, key)
         }
+        IdentityCommand::UseLoginKey { invitation, proof } => {
+            invitation::use_login_key(state, by, *invitation, *proof)
+        }
         IdentityCommand::IssueToken { token } => match &token.delegation {
             Some(delegation) => delegations::start(state, by, token, delegation),
             None => invitation::issue_service_or_agent_token(state, actor, at, token),
         },
-        IdentityCommand::RevokeToken { id } => tokens::revoke(state, actor, at, id),
+        IdentityCommand::RevokeToken { id } => tokens::revoke(state, actor, id),
         IdentityCommand::EndRun { id, exit_status } => {
             delegations::end_run(state, by, id, *exit_status)
         }

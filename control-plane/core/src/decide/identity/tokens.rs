@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use writ_model::ids::PrincipalKind;
-use writ_model::{PrincipalId, Timestamp};
+use writ_model::{DurationMs, PrincipalId, Timestamp};
 
 use super::principals;
 use crate::GROUP_ADMINS;
@@ -45,13 +45,13 @@ pub(super) fn revoke_all(
 pub(super) fn revoke(
     state: &ControlState,
     actor: &ActorName,
-    at: Timestamp,
     id: &str,
 ) -> Result<Vec<Event>, Refusal> {
     let TokenRegistry { outstanding, revoked } = &state.credentials.tokens;
     let id = id.to_owned();
     let unknown = || Refusal::NotFound { kind: "token", name: id.clone(), list: "writ token list" };
-    let known = outstanding.get(&id).filter(|known| known.token.expires_at > at);
+    // A token that seems to have expired may be valid again once the clock is corrected.
+    let known = outstanding.get(&id);
     let answers = |by: &PrincipalId| known.is_some_and(|known| state.can_manage_token(by, known));
     match actor {
         ActorName::Principal(by) if answers(by) => drop(state.resolve_actor_chain(by)?),
@@ -92,6 +92,9 @@ pub(crate) fn revoke_dependents(
     dependents
 }
 
+/// The shortest time for which a token counts toward its issuer's limit.
+const ISSUER_LIMIT_WINDOW: DurationMs = DurationMs::from_seconds(60 * 60);
+
 /// Checks that the issuer `by` may issue another token. One limit applies to each issuer, and one
 /// to the whole cluster.
 pub(super) fn check_token_limits(
@@ -104,19 +107,18 @@ pub(super) fn check_token_limits(
         return Ok(());
     }
 
-    // Expired tokens do not count toward either limit.
-    let unexpired = outstanding.values().filter(|entry| entry.token.expires_at > at);
+    // An expired token still counts for its issuer for a while. Tokens that last a second could otherwise flood the log.
     let mut total_count: usize = 0;
     let mut issuer_count: usize = 0;
-    for entry in unexpired {
-        total_count += 1;
-        if entry.issued_by == *by {
-            issuer_count += 1;
-        }
+    for entry in outstanding.values() {
+        let is_valid = entry.token.expires_at > at;
+        let is_recent = entry.at.plus(ISSUER_LIMIT_WINDOW) > at;
+        total_count += usize::from(is_valid);
+        issuer_count += usize::from(entry.issued_by == *by && (is_valid || is_recent));
     }
     if issuer_count >= TOKENS_PER_ISSUER_MAX {
         return Err(Refusal::Invalid(format!(
-            "{by} has reached the limit of {TOKENS_PER_ISSUER_MAX} outstanding tokens; revoke some (`writ token list`, `writ token revoke`), or issue shorter-lived ones"
+            "{by} has reached the limit of {TOKENS_PER_ISSUER_MAX} tokens that are outstanding or less than an hour old; reuse tokens, or revoke some (`writ token list`, `writ token revoke`)"
         )));
     }
     if total_count >= OUTSTANDING_TOKENS_MAX {

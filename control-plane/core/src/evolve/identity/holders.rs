@@ -36,6 +36,10 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
                 holders.add(&invitation.principal, &invitation.issued_by, key, Some(*expires_at));
             }
         }
+        // A holder of the key holds the renewed key too.
+        Event::LoginKeyUsed { id, invitation, expires_at, .. } => {
+            holders.extend(id, &LoginKey(*invitation), *expires_at)
+        }
         // Disabling a user ends their keys, sessions and requests.
         Event::PrincipalDisabled { id } => {
             holders.remove_where(id, |credential| matches!(credential, LoginKey(_)))

@@ -5,7 +5,7 @@ use writ_model::PrincipalId;
 use crate::event::{Event, EventEnvelope};
 use crate::persistent_map::PersistentMapExt;
 use crate::state::ControlState;
-use crate::types::identity::invitation::{Invitation, LoginKey};
+use crate::types::identity::invitation::{Invitation, LoginKey, USED_PROOFS_MAX};
 
 /// The maximum number of login keys (machines) per user. The oldest is evicted first.
 const LOGIN_KEYS_MAX: usize = 8;
@@ -44,8 +44,21 @@ pub(crate) fn apply_used(state: &mut ControlState, envelope: &EventEnvelope) {
         if own.len() >= LOGIN_KEYS_MAX {
             own.remove(0);
         }
-        own.push(LoginKey { key, invitation: *hash, expires_at });
+        own.push(LoginKey { key, invitation: *hash, expires_at, used_proofs: Vec::new() });
     });
+}
+
+/// Applies a `LoginKeyUsed` event.
+pub(crate) fn apply_key_used(state: &mut ControlState, envelope: &EventEnvelope) {
+    let Event::LoginKeyUsed { id, invitation, proof, expires_at } = &envelope.event else { return };
+    let mut keys = state.credentials.keys.get_mut(id).into_iter().flatten();
+    let Some(key) = keys.find(|key| key.invitation == *invitation) else { return };
+
+    key.expires_at = *expires_at;
+    if key.used_proofs.len() >= USED_PROOFS_MAX {
+        key.used_proofs.remove(0);
+    }
+    key.used_proofs.push((*proof, envelope.at));
 }
 
 /// Removes the login keys and invitations of a disabled user, who needs a new invitation to return

@@ -15,27 +15,39 @@ pub(crate) fn apply_issued(
     envelope: &EventEnvelope,
     token: &IssuedToken,
 ) {
-    let at = envelope.at;
-    let issued_by = envelope.actor.clone();
+    let clock = &state.log.clock;
     let given = &mut state.credentials.tokens.outstanding;
-    given.retain(|_, known| known.token.expires_at > at);
+    given.retain(|_, known| clock.must_keep(known.retention));
+    if given.size() >= OUTSTANDING_TOKENS_MAX {
+        given.retain(|_, known| known.token.expires_at > clock.at);
+    }
     if given.size() >= OUTSTANDING_TOKENS_MAX {
         given.remove_first();
     }
-    given.insert_mut(token.id.clone(), OutstandingToken { token: token.clone(), issued_by, at });
+
+    let listed = OutstandingToken {
+        token: token.clone(),
+        issued_by: envelope.actor.clone(),
+        at: envelope.at,
+        retention: clock.retention_until(token.expires_at),
+    };
+    given.insert_mut(token.id.clone(), listed);
 }
 
 /// Applies a `TokenRevoked` event.
-pub(crate) fn apply_revoked(
-    state: &mut ControlState,
-    at: Timestamp,
-    id: &str,
-    expires_at: Timestamp,
-) {
+pub(crate) fn apply_revoked(state: &mut ControlState, id: &str, expires_at: Timestamp) {
+    let clock = &state.log.clock;
     let TokenRegistry { outstanding, revoked } = &mut state.credentials.tokens;
+
+    // If the clock has jumped since the token's issue, only the retention from then is long enough.
+    let mut retention = clock.retention_until(expires_at);
+    if let Some(known) = outstanding.get(id) {
+        retention = retention.longer(known.retention);
+    }
+
     outstanding.remove_mut(id);
-    revoked.retain(|_, expires_at| *expires_at > at);
-    revoked.insert_mut(id.to_owned(), expires_at);
+    revoked.retain(|_, retention| clock.must_keep(*retention));
+    revoked.insert_mut(id.to_owned(), retention);
 }
 
 /// Unlists all tokens that `id` is responsible for. Call this before the event changes the

@@ -74,8 +74,9 @@ impl ControlState {
 
     /// Iterates over the encrypted settings of all open requests.
     pub fn proposed_secrets(&self) -> impl Iterator<Item = &String> {
-        let changes =
-            self.open_config_change_requests(self.log.at).filter_map(|it| it.request.config());
+        let changes = self
+            .open_config_change_requests(self.log.clock.at)
+            .filter_map(|it| it.request.config());
         changes.flat_map(|it| &it.proposal.sealed_settings)
     }
 

@@ -61,6 +61,8 @@ impl FleetNode {
 /// An edge's drain, until it is resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDrain {
+    /// The event that ordered the drain.
+    pub event: EventSeq,
     /// The actor that started the drain.
     pub started_by: ActorName,
     /// The time at which the remaining sessions are terminated.

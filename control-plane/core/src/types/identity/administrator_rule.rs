@@ -28,3 +28,17 @@ pub struct AdministratorRule {
     /// The users who have logged in through an identity provider. SCIM alone does not add a user here.
     pub(crate) signed_in: PersistentMap<PrincipalId, ()>,
 }
+
+/// A change of who is an administrator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AdministratorChange {
+    /// The principal joined the group `admins`.
+    Joined,
+    /// The principal left that group.
+    Left,
+    /// A member of that group was enabled.
+    Enabled,
+    /// A member of that group was disabled.
+    Disabled,
+}

@@ -86,6 +86,19 @@ impl CredentialHolders {
             .for_each(|it| _ = it.expires_at.get_or_insert(at));
     }
 
+    pub(crate) fn extend(
+        &mut self,
+        owner: &impl ToString,
+        credential: &Credential,
+        until: Timestamp,
+    ) {
+        for holding in self.by_owner.get_mut(&owner.to_string()).into_iter().flatten() {
+            if holding.credential == *credential {
+                holding.expires_at = holding.expires_at.max(Some(until));
+            }
+        }
+    }
+
     pub(crate) fn remove_where(
         &mut self,
         owner: &impl ToString,

@@ -12,6 +12,13 @@ pub const INVITATION_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(7 * 24 
 /// The lifetime of a login key.
 pub const LOGIN_KEY_LIFETIME: DurationMs = DurationMs::from_seconds(90 * 24 * 60 * 60);
 
+/// A login renews its key if less than this is left of the key's lifetime.
+pub const LOGIN_KEY_RENEWAL_PERIOD: DurationMs = DurationMs::from_seconds(60 * 24 * 60 * 60);
+/// The time by which the expiry of a user's last login key is announced.
+pub const LOGIN_KEY_NOTICE: DurationMs = DurationMs::from_seconds(14 * 24 * 60 * 60);
+/// The number of a key's latest proofs that are remembered.
+pub(crate) const USED_PROOFS_MAX: usize = 32;
+
 /// An outstanding invitation. Only its hash is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
@@ -34,6 +41,8 @@ pub struct LoginKey {
     pub invitation: EventHash,
     /// The expiry time.
     pub expires_at: Timestamp,
+    /// The hashes of its latest proofs, with the times of their use, oldest first.
+    pub(crate) used_proofs: Vec<(EventHash, Timestamp)>,
 }
 
 /// Returns an invitation's display name, which reveals nothing about the secret.

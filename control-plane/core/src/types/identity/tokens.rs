@@ -6,6 +6,7 @@ use writ_model::{PrincipalId, Timestamp};
 use super::delegations::IssuedDelegation;
 use crate::persistent_map::PersistentMap;
 use crate::types::actor::ActorName;
+use crate::types::clock::Retention;
 
 /// The maximum number of outstanding tokens. Each stays listed until it ends, because evicting a
 /// token would hide it.
@@ -22,6 +23,8 @@ pub struct OutstandingToken {
     pub issued_by: ActorName,
     /// The time of issue.
     pub at: Timestamp,
+    /// The condition on which it is unlisted.
+    pub retention: Retention,
 }
 
 /// The outstanding and revoked tokens, by id.
@@ -29,8 +32,8 @@ pub struct OutstandingToken {
 pub struct TokenRegistry {
     /// The outstanding tokens.
     pub outstanding: PersistentMap<String, OutstandingToken>,
-    /// The revoked tokens, with their original expiry times.
-    pub revoked: PersistentMap<String, Timestamp>,
+    /// The revoked tokens, until they have certainly expired.
+    pub revoked: PersistentMap<String, Retention>,
 }
 
 /// An issued token's metadata, as stored in the log.

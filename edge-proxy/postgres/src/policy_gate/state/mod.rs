@@ -150,6 +150,7 @@ impl DatabaseState {
             policies: _,
             token_keys: _,
             revoked_tokens: _,
+            clock_set_backs: _,
             passwords: _,
             mock_salts: _,
             nodes: _,

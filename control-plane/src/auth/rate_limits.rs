@@ -1,0 +1,166 @@
+//! Limits the calls of each principal, and the login calls of each network.
+//!
+//! The event log is never shortened, and each change makes work for every edge. Anybody can make a login call, and some
+//! cause a request to an identity provider.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tonic::Status;
+use writ_model::PrincipalId;
+
+use crate::operations::{Credential, Operation};
+
+/// The login calls of one method that a client can make at once. An office behind one address counts as one client.
+const LOGIN_BURST: u32 = 100;
+/// The factor by which an administrator's limits are higher.
+const ADMINISTRATOR_FACTOR: u32 = 10;
+/// The most buckets of one kind. When they are used up, those that are closest to full are forgotten.
+const BUCKETS_MAX: usize = 65_536;
+
+/// A token bucket for each client and method, kept as the time at which it is full again.
+#[derive(Debug)]
+struct TokenBuckets<C>(Mutex<HashMap<(C, &'static str), Instant>>);
+
+impl<C> Default for TokenBuckets<C> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<C: Eq + Hash> TokenBuckets<C> {
+    /// Counts a call, unless its bucket is empty. A bucket holds `burst` calls, and regains one in each `interval`.
+    fn try_take(
+        &self,
+        key: (C, &'static str),
+        burst: u32,
+        interval: Duration,
+        now: Instant,
+    ) -> bool {
+        let mut buckets = self.0.lock();
+        if buckets.len() >= BUCKETS_MAX {
+            let mut times: Vec<_> = buckets.values().copied().collect();
+            let (_, &mut median, _) = times.select_nth_unstable(BUCKETS_MAX / 2);
+            buckets.retain(|_, full_at| *full_at > median);
+        }
+
+        // Each call postpones `full_at` by one interval. The bucket is empty once that time is `burst` intervals away.
+        let full_at = buckets.entry(key).or_insert(now);
+        if *full_at >= now + interval * burst {
+            return false;
+        }
+        *full_at = now.max(*full_at) + interval;
+        true
+    }
+}
+
+/// The calls that this node has counted.
+#[derive(Debug, Default)]
+pub(crate) struct CallLimits {
+    networks: TokenBuckets<IpAddr>,
+    /// By the principal, and the person for whom it acts. One user of a shared agent cannot use up another's limit.
+    principals: TokenBuckets<(PrincipalId, Option<PrincipalId>)>,
+}
+
+impl CallLimits {
+    /// Counts a login call from `client`, and fails if the client's network has made too many.
+    pub(crate) fn check_login_rate(
+        &self,
+        operation: &Operation,
+        client: IpAddr,
+        now: Instant,
+    ) -> Result<(), Status> {
+        // Login calls are those that need no credential or carry it in the message.
+        let interval = match (operation.service, operation.credential) {
+            ("AdminService", Credential::Public) => Duration::from_millis(500),
+            ("AdminService", Credential::InMessage) => Duration::from_millis(50),
+            _ => return Ok(()),
+        };
+
+        let network = match client.to_canonical() {
+            // One IPv6 client can use many addresses, so a whole /64 network shares one bucket.
+            IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),
+            address @ IpAddr::V4(_) => address,
+        };
+        if self.networks.try_take((network, operation.method), LOGIN_BURST, interval, now) {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(format!(
+            "too many login requests from {client}; try again in a few seconds"
+        )))
+    }
+
+    /// Counts a call of `principal`, and fails if it has made too many of this method.
+    pub(crate) fn check_principal_rate(
+        &self,
+        operation: &Operation,
+        principal: &PrincipalId,
+        acts_for: Option<&PrincipalId>,
+        is_administrator: bool,
+        now: Instant,
+    ) -> Result<(), Status> {
+        let factor = if is_administrator { ADMINISTRATOR_FACTOR } else { 1 };
+        let (burst, interval) = operation.rate.burst_and_interval();
+        if self.principals.try_take(
+            ((principal.clone(), acts_for.cloned()), operation.method),
+            burst * factor,
+            interval / factor,
+            now,
+        ) {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(format!(
+            "{principal} has made too many requests of this kind; try again in a few seconds"
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn login_rate_limit_is_per_method_and_network_and_refills() {
+        let limit = CallLimits::default();
+        let start = Instant::now();
+        let admits = |method: &str, client: &str, seconds| {
+            let operation = crate::operations::find(&format!("/writ.v1.AdminService/{method}"))
+                .expect("listed");
+            limit
+                .check_login_rate(
+                    operation,
+                    client.parse().expect("address"),
+                    start + Duration::from_secs(seconds),
+                )
+                .is_ok()
+        };
+        assert!((0..LOGIN_BURST).all(|_| admits("StartLogin", "2001:db8::1", 0)));
+        assert!(!admits("StartLogin", "2001:db8::2", 0));
+        assert!(admits("RefreshLogin", "2001:db8::1", 0) && admits("StartLogin", "2001:db9::1", 0));
+        assert!(admits("StartLogin", "2001:db8::1", 1));
+    }
+
+    #[test]
+    fn each_principal_has_its_own_limit_and_an_administrator_a_higher_one() {
+        let limits = CallLimits::default();
+        let start = Instant::now();
+        let admitted = |method: &str, principal: &str, is_administrator, seconds| {
+            let operation = crate::operations::find(&format!("/writ.v1.AdminService/{method}"))
+                .expect("listed");
+            let principal = principal.parse().expect("an ID");
+            let now = start + Duration::from_secs(seconds);
+            let call = || {
+                limits.check_principal_rate(operation, &principal, None, is_administrator, now).ok()
+            };
+            std::iter::from_fn(call).count()
+        };
+
+        assert_eq!(admitted("StartDelegation", "user:anna", false, 0), 200);
+        assert_eq!(admitted("StartDelegation", "user:anna", false, 10), 5);
+        assert_eq!(admitted("WhoAmI", "user:anna", false, 10), 2_000);
+        assert_eq!(admitted("StartDelegation", "user:ada", true, 10), 2_000);
+    }
+}
