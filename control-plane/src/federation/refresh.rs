@@ -104,12 +104,11 @@ impl FederationService {
     /// attempt if the failure may be temporary. If the provider definitely refuses, the login is
     /// ended, which revokes its tokens, and the refusal is returned.
     pub(crate) async fn refresh(&self, refresh_token: &str) -> Result<LoginProgress, LoginError> {
-        let mut grant: RefreshGrant = self
-            .keys
-            .current_key_set()
-            .client_values
-            .open(GRANT_SEALING_PURPOSE, refresh_token)
-            .ok_or_else(login_ended_error)?;
+        let opened =
+            self.keys.current_key_set().client_values.open(GRANT_SEALING_PURPOSE, refresh_token);
+        let opened = opened.ok_or_else(login_ended_error);
+        let mut grant: RefreshGrant =
+            self.record_if_login_refused("an unknown refresh token", opened).await?;
 
         // The login has ended if it was revoked, if the user is disabled, or if all of the user's
         // tokens were revoked, which changes their generation.
