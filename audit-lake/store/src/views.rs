@@ -122,7 +122,7 @@ GROUP BY approval_id"#;
 
 const GAPS: &str = r#"
 SELECT "at" AS "time", source, seq, CASE WHEN kind = 'control_event' THEN 'gap' ELSE kind END AS kind, reason, lake_index
-FROM events WHERE kind IN ('gap', 'source_started') OR (event_kind = 'node_removed' AND reason IS NOT NULL)"#;
+FROM events WHERE kind IN ('gap', 'source_started') OR (event_kind IN ('node_removed', 'node_enrolled') AND reason IS NOT NULL)"#;
 
 const QUESTIONS: &str = r#"
 SELECT "at" AS "time", principal AS actor_user, on_behalf_of, client_address, application_name,

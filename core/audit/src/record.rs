@@ -503,10 +503,10 @@ pub struct ControlEvent {
 }
 
 impl ControlEvent {
-    /// Returns the reason why records may be missing, if the event removed an edge that may still have had some (L1).
+    /// Returns the reason why records may be missing, if the event removed or replaced an edge that may still have had some (L1).
     #[must_use]
     pub fn gap_reason(&self) -> Option<String> {
-        if self.kind != "node_removed" {
+        if !matches!(self.kind.as_str(), "node_removed" | "node_enrolled") {
             return None;
         }
         let payload: serde_json::Value = serde_json::from_str(&self.payload).ok()?;

@@ -191,6 +191,9 @@ pub enum Event {
         certificate_expires_at: Timestamp,
         /// The SHA-256 of the public key that the name is bound to.
         key: EventHash,
+        /// Present if this replaces an edge, whose records the lake may lack. The lake reports this text as a gap (L1).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        gap: Option<String>,
     },
     NodeRenewed {
         name: EdgeId,

@@ -33,8 +33,15 @@ pub(super) fn apply_join_token_issued(state: &mut ControlState, envelope: &Event
 }
 
 pub(super) fn apply_enrolled(state: &mut ControlState, envelope: &EventEnvelope) {
-    let Event::NodeEnrolled { name, kind, environment, host_names, certificate_expires_at, key } =
-        &envelope.event
+    let Event::NodeEnrolled {
+        name,
+        kind,
+        environment,
+        host_names,
+        certificate_expires_at,
+        key,
+        gap: _,
+    } = &envelope.event
     else {
         return;
     };

@@ -319,7 +319,9 @@ impl Notification {
             Event::EdgeRecovered { name } => {
                 (name, Kind::EdgeRecovered, "Edge recovered", EDGE_RECOVERED_TEXT, SYSTEM_PAGE)
             }
-            Event::AuditGapReported { name, .. } | Event::NodeRemoved { name, gap: Some(_) } => {
+            Event::AuditGapReported { name, .. }
+            | Event::NodeRemoved { name, gap: Some(_) }
+            | Event::NodeEnrolled { name, gap: Some(_), .. } => {
                 (name, Kind::AuditGap, "Audit gap", RECORDS_LOST_TEXT, GAPS_PAGE)
             }
             Event::RecordsDiverged { name, .. } => {

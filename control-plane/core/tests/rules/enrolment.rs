@@ -38,6 +38,9 @@ fn replacement_token_enrols_a_new_key_only_for_the_named_node() {
     let events = world.replace_edge("edge-1", OTHER);
     assert_eq!(kinds(&events), ["join_token_used", "node_enrolled"]);
     assert_eq!(node_key(&world, "edge-1"), key_of(OTHER));
+    let gaps =
+        world.log.iter().filter(|it| matches!(it.event, Event::NodeEnrolled { gap: Some(_), .. }));
+    assert_eq!(gaps.count(), 1, "only the replacement may have lost records");
     let issued = world.log.iter().rev().find_map(|e| match &e.event {
         Event::JoinTokenIssued { replaces, .. } => Some(replaces.clone()),
         _ => None,

@@ -74,5 +74,6 @@ WITH written AS MATERIALIZED (
     WHERE edge NOT IN (SELECT edge FROM written) AND enrolled_at < period_end AND (removed_at IS NULL OR removed_at >= period_start)
 )
 SELECT source, 1 AS first_seq, 0 AS last_seq, 0 AS records, lost,
-    CASE WHEN edges.edge IS NOT NULL THEN coalesce(removed_at < period_end, FALSE) OR coalesce(latest >= period_end, FALSE) END AS reaches_period_end
+    CASE WHEN edges.edge IS NOT NULL THEN (coalesce(removed_at < period_end, FALSE) OR coalesce(latest >= period_end, FALSE))
+        AND NOT EXISTS (SELECT * FROM edge_gaps g WHERE g.edge = edges.edge AND g.time >= period_start AND g.time < period_end) END AS reaches_period_end
 FROM rows LEFT JOIN edges USING (edge), settings;

@@ -43,8 +43,8 @@ pub(super) struct StreamFold {
 pub(super) struct Edge {
     enrolled: Moment,
     removed: Option<Moment>,
-    /// True if the lake may have lacked some of its records at the removal.
-    has_gap: bool,
+    /// The times at which an edge of this name was removed or replaced while the lake may have lacked some of its records.
+    gaps: Vec<Moment>,
 }
 
 impl StreamCount {
@@ -165,9 +165,9 @@ impl StreamFold {
             // A removed edge cannot report anything later.
             let is_removed = edge.removed.is_some_and(|time| time < end);
             let has_lost_records =
-                edge.has_gap && edge.removed.is_some_and(|time| time >= settings.period_start);
+                edge.gaps.iter().any(|time| (settings.period_start..end).contains(time));
             complete_by_edge
-                .insert(name.as_str(), has_reported || (is_removed && !has_lost_records));
+                .insert(name.as_str(), (has_reported || is_removed) && !has_lost_records);
         }
         complete_by_edge
     }
@@ -181,23 +181,33 @@ impl StreamFold {
 /// Returns every edge that was ever enrolled.
 pub(super) fn enrolled_edges(events: &[TimedEvent]) -> BTreeMap<String, Edge> {
     let mut edges: BTreeMap<String, Edge> = BTreeMap::new();
+    let mut gaps: BTreeMap<String, Vec<Moment>> = BTreeMap::new();
     for event in events {
-        match event.body.kind.as_str() {
-            "node_enrolled" => {
-                let payload = event.payload();
-                if json_str_at(&payload, "/kind") == "edge" {
-                    let edge = Edge { enrolled: event.at, removed: None, has_gap: false };
-                    edges.insert(json_str_at(&payload, "/name").to_owned(), edge);
-                }
-            }
-            "node_removed" => {
-                if let Some(edge) = edges.get_mut(json_str_at(&event.payload(), "/name")) {
-                    edge.removed = Some(event.at);
-                    edge.has_gap |= !json_str_at(&event.payload(), "/gap").is_empty();
-                }
-            }
-            _ => {}
+        let is_enrolment = match event.body.kind.as_str() {
+            "node_enrolled" => true,
+            "node_removed" => false,
+            _ => continue,
+        };
+        let payload = event.payload();
+        let name = json_str_at(&payload, "/name");
+
+        if is_enrolment && json_str_at(&payload, "/kind") == "edge" {
+            edges.insert(
+                name.to_owned(),
+                Edge { enrolled: event.at, removed: None, gaps: Vec::new() },
+            );
         }
+        if !is_enrolment && let Some(edge) = edges.get_mut(name) {
+            edge.removed = Some(event.at);
+        }
+        if !json_str_at(&payload, "/gap").is_empty() {
+            gaps.entry(name.to_owned()).or_default().push(event.at);
+        }
+    }
+
+    // A gap outlasts a new enrolment under the same name.
+    for (name, edge) in &mut edges {
+        edge.gaps = gaps.remove(name).unwrap_or_default();
     }
     edges
 }

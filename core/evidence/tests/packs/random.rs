@@ -152,7 +152,10 @@ fn random_other_event(dice: &mut Dice) -> (String, Value) {
         7 => ("principal_groups_set", json!({"id": id, "groups": dice.pick_texts()})),
         8 => ("access_reviewed", json!({"accounts": [{"id": id}, {"id": dice.pick(PEOPLE)}]})),
         9 => (dice.pick(&["password_set", "password_removed"]), json!({"id": id, "number": 2})),
-        10 => ("node_enrolled", json!({"name": edge, "kind": dice.pick(&["edge", "lake"])})),
+        10 => (
+            "node_enrolled",
+            json!({"name": edge, "kind": dice.pick(&["edge", "lake"]), "gap": dice.pick(&["", "", "replaced"])}),
+        ),
         11 => ("node_removed", json!({ "name": edge, "gap": dice.pick(&["", "it had records"]) })),
         12 => ("command_refused", json!({"command": text, "reason": dice.pick(TEXTS)})),
         13 => ("policies_applied", json!({ "files": files })),

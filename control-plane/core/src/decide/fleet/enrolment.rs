@@ -117,6 +117,12 @@ pub(super) fn enroll(
     let host_names = host_names::validate_and_canonicalize(host_names)?;
     check_name_ownership(state, name, &key, token)?;
 
+    let replaces_edge = kind == NodeKind::Edge
+        && state.nodes.get(name).is_some_and(|old| !old.is_bound_to_key(&key));
+    let gap = replaces_edge.then(|| {
+        format!("{name} was replaced, and had not confirmed that the lake has all of its records")
+    });
+
     Ok(vec![
         Event::JoinTokenUsed { hash: *token_hash },
         Event::NodeEnrolled {
@@ -126,6 +132,7 @@ pub(super) fn enroll(
             host_names,
             certificate_expires_at,
             key,
+            gap,
         },
     ])
 }
