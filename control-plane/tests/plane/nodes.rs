@@ -32,13 +32,17 @@ fn renew(key: &KeyPair, name: &str) -> v1::RenewRequest {
 /// Replaces the node's certificate with the one that it would hold after being disconnected for
 /// `away`.
 fn age_certificate(world: &World, name: &str, identity: &mut NodeIdentity, away: DurationMs) {
+    reissue_certificate(world, name, identity, (ports().clock)().minus(away));
+}
+
+/// Replaces the node's certificate with one that was issued at `then`.
+fn reissue_certificate(world: &World, name: &str, identity: &mut NodeIdentity, then: Timestamp) {
     let keys = world.dir.path().join("control/keys");
     let read = |file: &str| std::fs::read_to_string(keys.join(file)).expect(file);
     let ca = CertificateAuthority::load(&read("ca.pem"), &read("ca.key"), ports().random);
     let key = KeyPair::from_pem(&identity.key_pem).expect("a key");
     let signing = SigningRequest::from_pem(&signing_request(&key)).expect("signed");
     let subject = CertificateSubject::Node(NodeKind::Edge, name.parse().expect("id"));
-    let then = Timestamp((ports().clock)().0 - i64::try_from(away.0).expect("days") * 1_000);
     let signed =
         ca.expect("the CA").issue_certificate(&signing, &subject, &["localhost".to_owned()], then);
     identity.certificate_pem = signed.expect("signed");
@@ -80,6 +84,20 @@ async fn node_renews_an_expired_certificate_with_the_same_key() {
     let fresh = edge.follower.identity.wait_for(|i| i.expires_at > (ports().clock)());
     let fresh = tokio::time::timeout(PATIENCE, fresh).await.expect("in time").expect("renewed");
     assert_eq!(fresh.key_pem, key, "its name is bound to that");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_renews_a_certificate_from_a_clock_that_was_ahead() {
+    let world = World::new().await;
+    world.add_shop().await;
+    let Edge { config, mut identity, follower, .. } = world.edge("edge-1").await;
+    drop(follower);
+    reissue_certificate(&world, "edge-1", &mut identity, (ports().clock)().plus(DAY));
+
+    let wrong_expiry = identity.expires_at;
+    let mut edge = Edge::start(config, identity);
+    let fresh = edge.follower.identity.wait_for(|it| it.expires_at < wrong_expiry);
+    tokio::time::timeout(PATIENCE, fresh).await.expect("in time").expect("renewed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -109,4 +109,10 @@ fn outstanding_tokens_are_limited_per_issuer() {
     issue_as(&mut world, "user:admin", "tok-others-go-on", "service:batch");
     world.ok(person("user:dana"), revoke("tok-7"));
     world.ok(person("user:dana"), further);
+
+    // Tokens that expire at once must not allow a flood of events.
+    world.advance_ms(120_000);
+    world.refused(person("user:dana"), issue(&world, "tok-later", "agent:copilot"));
+    world.advance_ms(3_600_000);
+    issue_as(&mut world, "user:dana", "tok-later", "agent:copilot");
 }
