@@ -178,6 +178,12 @@ def test_an_invited_person_signs_in_with_only_a_browser(dev, chromium, sign_in):
 
     ivy.get_by_role("button", name="Sign out").click()
     ivy.goto("/inbox")
+    # The first proof never reaches the console, so it stays unused.
+    ivy.route("**/login/key", lambda route: route.abort(), times=1)
+    with ivy.expect_event("requestfailed", lambda it: it.url.endswith("/login/key")):
+        ivy.get_by_role("button", name="Continue as ivy").click()
+    unused = sent[-1]
+    ivy.reload()
     ivy.get_by_role("button", name="Continue as ivy").click()
     ivy.wait_for_url("**/inbox")
     assert ivy.evaluate("""() => new Promise((done) => { indexedDB.open("writ").onsuccess = ({ target }) => {
@@ -185,10 +191,11 @@ def test_an_invited_person_signs_in_with_only_a_browser(dev, chromium, sign_in):
     }; })""") == [False]
 
     def status(origin, **changes):
-        return thief.request.post("/login/key", data={**sent[-1], **changes}, headers={"origin": origin} if origin else {}).status
+        return thief.request.post("/login/key", data={**unused, **changes}, headers={"origin": origin} if origin else {}).status
     own = dev.env["WRIT_CONSOLE"]
     assert thief.request.post("/login/key", data=sent[-1]).headers["x-content-type-options"] == "nosniff"
     assert [status("https://evil.example"), status(None), status(own, principal="user:ada"), status(own)] == [403, 403, 401, 200]
+    assert status(own) == 403, "a proof works once"
 
     dev.writ("identities", "disable", "user:ivy", token="ADMIN")
     ivy.reload()
