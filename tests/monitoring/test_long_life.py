@@ -57,13 +57,13 @@ def test_a_clock_that_was_ahead_does_no_lasting_harm(dev):
     token = dev.writ("token", "issue", "service:timed", "--for", "control-plane", "--valid", "1h", token="ADMIN").stdout.strip()
 
     restart_control_plane(dev)
-    until("the end of that access", lambda: not sees_ssn(dev), 20, 0.2)
+    until("the end of that access", lambda: not sees_ssn(dev), interval=0.2)
     assert "set back by" in dev.writ("doctor", token="ADMIN", check=False).stdout
     expiry = json.loads(dev.writ("--json", "whoami", env={"WRIT_TOKEN": token}).stdout)["token_expires_at"]
     assert expiry <= time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 3660))
 
     take_emergency_access(dev, "5s")
-    until("its end on time", lambda: not sees_ssn(dev), 20, 0.2)
+    until("its end on time", lambda: not sees_ssn(dev), interval=0.2)
     call(dev, "POST /delegations", {"purpose": "a test", "valid_ms": 3_600_000}, who="DEVELOPER")
     wait_for_lake(dev)
     dev.writ("audit", "verify", token="AUDITOR")
