@@ -3,6 +3,7 @@
 //! [`writ_control_core::key_rotation`] describes the steps. Private keys never enter the log. The
 //! leader sends them to the address of each member, so a removed node cannot ask for them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -156,10 +157,9 @@ impl KeyRotator {
     /// Stores the staged keys on every member, including learners.
     async fn distribute_keys(&self, stored: &[u8]) -> Result<(), RotationError> {
         let mut members = self.leader.cluster_view().borrow().nodes.clone();
-        let joined = self.leader.state().log.nodes.clone();
-        if joined.is_admitted(joined.last) && !members.contains_key(&joined.last) {
+        if let Some(&id) = nodes_outside_raft(&self.leader.state(), &members).first() {
             let reason = "it is still joining, or it was dropped by a restore".to_owned();
-            return Err(RotationError::Node { id: joined.last, reason });
+            return Err(RotationError::Node { id, reason });
         }
         members.remove(&self.connector.identity.id);
         let send = members.iter().map(async |(id, address)| {
@@ -185,6 +185,13 @@ impl KeyRotator {
     }
 }
 
+/// Returns the nodes that received the keys when they joined, and are neither `members` nor removed. A restore drops
+/// all other nodes in this way.
+fn nodes_outside_raft(state: &ControlState, members: &BTreeMap<u64, String>) -> BTreeSet<u64> {
+    let joined = state.log.nodes.joined.iter().copied();
+    joined.filter(|id| !members.contains_key(id)).collect()
+}
+
 /// Describes the keys for `writ cluster status`.
 pub(crate) fn key_status(
     leader: &LeaderHandle,
@@ -206,10 +213,13 @@ pub(crate) fn key_status(
         }
     }
 
+    let mut former_members = nodes_outside_raft(&state, &members);
+    former_members.extend(&rotation.exposed_to);
+
     v1::KeyStatus {
         rotated_at_micros: rotation.rotated_at.unwrap_or_default().0,
         overlap_ends_micros: rotation.overlap_ends.unwrap_or_default().0,
-        exposed_to_nodes: rotation.exposed_to.iter().copied().collect(),
+        exposed_to_nodes: former_members.into_iter().collect(),
         ca_sha256: keys.current_key_set().current.ca_digest().0.to_vec(),
         outdated_nodes,
         holders: members.iter().map(|(id, address)| format!("{id} ({address})")).collect(),
@@ -254,7 +264,7 @@ pub(crate) async fn retire_when_due(leader: Arc<LeaderHandle>) {
     let mut state = leader.watch_state();
     while state.wait_for(|state| state.log.keys.overlap_ends.is_some()).await.is_ok() {
         leader.wait_until_leader().await;
-        if leader.state().log.keys.overlap_ends.is_some_and(|ends| ends <= leader.log_time()) {
+        if leader.state().log.keys.next_retirement().is_some_and(|ends| ends <= leader.log_time()) {
             let retire = ClusterCommand::Keys(KeyCommand::Retire).into();
             if let Err(error) = leader.submit(ActorName::System, retire).await {
                 tracing::warn!(%error, "could not retire the previous keys; will try again");

@@ -85,7 +85,7 @@ pub(super) fn describe_keys(keys: &v1::KeyStatus) -> String {
         let nodes: Vec<String> = keys.exposed_to_nodes.iter().map(u64::to_string).collect();
         let nodes = nodes.join(" and ");
         parts.push(format!(
-            "removed node {nodes} has the current keys, so run `writ cluster rotate-keys`"
+            "former node {nodes} has the current keys, so run `writ cluster rotate-keys`"
         ));
     }
     parts.join("; ")

@@ -127,7 +127,7 @@ pub(super) fn check_certificates(
         && !keys.exposed_to_nodes.is_empty()
     {
         let fix = "Unless you have erased that disk, run `writ cluster rotate-keys`.";
-        report.warn(CHECK, "the disk of a removed node holds the current keys", fix);
+        report.warn(CHECK, "the disk of a former node holds the current keys", fix);
     }
 
     report.pass_if_no_findings(CHECK, "those of the CA, the edges and the lake are valid");

@@ -299,6 +299,7 @@ async fn backup_of_the_surviving_node_restores_the_cluster_after_quorum_loss() {
     let has_it = |left: &v1::ClusterStatusReply| left.last_event >= written;
     let left = eventually(|| async { Some(clients.status(&urls[2]).await).filter(has_it) }).await;
     assert_eq!((left.leader, left.node, left.members.len()), (0, 3, 3));
+    assert!(left.keys.expect("keys").exposed_to_nodes.is_empty(), "control: all are members");
 
     let kept = tempfile::tempdir().expect("a directory");
     let file = kept.path().join("left.backup");
@@ -316,6 +317,8 @@ async fn backup_of_the_surviving_node_restores_the_cluster_after_quorum_loss() {
     assert_eq!(clients.policies(&urls[..1]).await, ["// of the lost"]);
     submit(&mut clients.admin(&urls[0]), policies("// after them")).await.expect("applied");
     assert_eq!(clients.status(&urls[2]).await.leader, 0, "it is not heard, and hears nobody");
+    let keys = clients.status(&urls[0]).await.keys.expect("keys");
+    assert_eq!(keys.exposed_to_nodes, [2, 3], "the dropped nodes still have the keys");
 
     // The replicated log began with the restore: a node that joins gets what came before, and can lead.
     let world = World { dir, running };

@@ -33,11 +33,12 @@ pub(super) fn decide(
 ) -> Result<Vec<Event>, Refusal> {
     let keys = &state.log.keys;
 
-    // Every step needs an administrator, except that the system retires the previous keys once the
+    // Every step needs an administrator, except that the system retires previous keys once their
     // overlap has ended.
     let has_overlap_ended = keys.overlap_ends.is_none_or(|ends| ends <= at);
+    let is_retirement_due = keys.next_retirement().is_none_or(|ends| ends <= at);
     let is_scheduled_retirement =
-        *command == KeyCommand::Retire && *actor == ActorName::System && has_overlap_ended;
+        *command == KeyCommand::Retire && *actor == ActorName::System && is_retirement_due;
     if !is_scheduled_retirement {
         require_group_member(state, actor, &[GROUP_ADMINS])?;
     }
@@ -61,6 +62,10 @@ pub(super) fn decide(
             let overlap_ends = at.plus(*overlap);
             Ok(vec![Event::KeysRotated { token_key_id, overlap_ends }])
         }
+        KeyCommand::Retire if is_scheduled_retirement && !has_overlap_ended => {
+            let due = keys.earlier_ends.iter().filter(|(_, ends)| **ends <= at);
+            Ok(vec![Event::KeysRetired { only: due.map(|(id, _)| id.clone()).collect() }])
+        }
         KeyCommand::Retire => {
             let Some(retired) = retire_previous_keys_event(state) else { return Ok(Vec::new()) };
             let mut events = vec![retired];
@@ -76,7 +81,7 @@ pub(super) fn decide(
 
 /// Returns the event that retires the previous keys, if they are still trusted.
 pub(super) fn retire_previous_keys_event(state: &ControlState) -> Option<Event> {
-    state.log.keys.overlap_ends.map(|_| Event::KeysRetired {})
+    state.log.keys.overlap_ends.map(|_| Event::KeysRetired { only: Vec::new() })
 }
 
 /// Returns events that void all unused invitations and join tokens.

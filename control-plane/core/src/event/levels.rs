@@ -60,7 +60,7 @@ impl Event {
             | Self::ControlNodeRemoved { .. }
             | Self::KeysStaged { .. }
             | Self::KeysRotated { .. }
-            | Self::KeysRetired {}
+            | Self::KeysRetired { .. }
             | Self::RecordsDiverged { .. }
             | Self::AccessGranted { .. }
             | Self::AccessRevoked { .. }

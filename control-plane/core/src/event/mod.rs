@@ -249,7 +249,11 @@ pub enum Event {
         overlap_ends: Timestamp,
     },
     /// The previous keys are no longer trusted.
-    KeysRetired {},
+    KeysRetired {
+        /// If any token keys are listed, only their generations are retired, and the overlap goes on.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        only: Vec<String>,
+    },
     /// The lake's records under a node's name differ from the node's own: there were two writers,
     /// or one side was rolled back.
     ///

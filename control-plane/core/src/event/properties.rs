@@ -127,7 +127,7 @@ impl Event {
             | Self::TokenRevoked { .. }
             | Self::ClockSetBack { .. }
             | Self::EpochPassed { .. } => true,
-            Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => true,
+            Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired { .. } => true,
             Self::AccessGranted { .. } | Self::AccessRevoked { .. } => true,
             monitoring_events!() => matches!(self, Self::DisclosureIndexSet { .. }),
 

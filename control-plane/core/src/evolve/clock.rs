@@ -58,7 +58,8 @@ fn correct_credentials(state: &mut ControlState, step: ClockSetBack) {
 /// Moves back the deadlines whose start is not recorded.
 fn correct_short_deadlines(state: &mut ControlState, step: ClockSetBack) {
     let step = step.step();
-    if let Some(overlap_ends) = &mut state.log.keys.overlap_ends {
+    let keys = &mut state.log.keys;
+    for overlap_ends in keys.earlier_ends.values_mut().chain(&mut keys.overlap_ends) {
         *overlap_ends = overlap_ends.minus(step);
     }
     state

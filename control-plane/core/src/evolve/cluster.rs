@@ -17,10 +17,12 @@ pub(super) fn apply_node_joined(state: &mut ControlState, hash: &EventHash, id: 
     state.log.nodes.invitations.remove_mut(hash);
     fleet::record_token_use(state, hash, Some(id));
     state.log.nodes.last = state.log.nodes.last.max(id);
+    state.log.nodes.joined.insert(id);
     key_rotation::abandon_staged_keys(state);
 }
 
 pub(super) fn apply_node_removed(state: &mut ControlState, id: u64) {
+    state.log.nodes.joined.remove(&id);
     state.log.nodes.removed.insert(id);
     state.log.keys.exposed_to.insert(id);
     key_rotation::abandon_staged_keys(state);

@@ -104,7 +104,7 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ControlNodeRemoved { id } => cluster::apply_node_removed(state, *id),
         Event::KeysStaged { token_key, ca } => key_rotation::apply_staged(state, token_key, *ca),
         Event::KeysRotated { .. } => key_rotation::apply_rotated(state, envelope),
-        Event::KeysRetired {} => key_rotation::apply_retired(state),
+        Event::KeysRetired { only } => key_rotation::apply_retired(state, only),
 
         // These exist only for the audit trail, or were applied by an observer above.
         Event::SessionKilled { .. } | Event::LoginNameDiffered { .. } => {}

@@ -15,6 +15,9 @@ pub struct ControlNodes {
     pub last: u64,
     /// The expiry times of outstanding join tokens, by token hash.
     pub invitations: PersistentMap<EventHash, Timestamp>,
+    /// The ids of the nodes that have joined, and have not been removed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub joined: BTreeSet<u64>,
     /// The ids of permanently removed nodes.
     pub removed: BTreeSet<u64>,
 }

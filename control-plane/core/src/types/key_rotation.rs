@@ -2,7 +2,7 @@
 //!
 //! The log holds only public facts about keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use writ_model::{DurationMs, Timestamp};
@@ -37,6 +37,17 @@ pub struct KeyRotation {
     pub staged: Option<StagedKeys>,
     /// The time at which the previous keys are retired, while they are still trusted.
     pub overlap_ends: Option<Timestamp>,
+    /// The previous keys that an earlier rotation has given a sooner end, by the id of their token key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_ends: BTreeMap<String, Timestamp>,
     /// The removed control plane nodes whose disks hold the current keys.
     pub exposed_to: BTreeSet<u64>,
+}
+
+impl KeyRotation {
+    /// Returns the next time at which any previous keys are retired.
+    #[must_use]
+    pub fn next_retirement(&self) -> Option<Timestamp> {
+        self.earlier_ends.values().copied().chain(self.overlap_ends).min()
+    }
 }

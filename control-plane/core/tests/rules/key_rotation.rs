@@ -50,6 +50,26 @@ fn the_previous_key_is_trusted_until_the_overlap_ends() {
 }
 
 #[test]
+fn a_second_rotation_does_not_extend_the_overlap_of_the_first() {
+    let mut world = World::new();
+    for id in ["t2", "t3", "t4"] {
+        world.ok(person(ADMIN), stage(id));
+        world.ok(person(ADMIN), activate(id));
+        world.advance_ms(OVERLAP_MIN.0 / 4);
+    }
+
+    // Each generation is trusted until its own end, and no longer.
+    for trusted in [&["t2", "t3", "t4"][..], &["t3", "t4"], &["t4"]] {
+        assert!(matches!(world.refused(ActorName::System, retire()), Refusal::Forbidden { .. }));
+        world.advance_ms(OVERLAP_MIN.0 / 4);
+        assert_eq!(world.state.log.keys.next_retirement(), Some(world.now));
+        world.ok(ActorName::System, retire());
+        assert_eq!(trusted_key_ids(&world), trusted);
+    }
+    assert_eq!(world.state.log.keys.next_retirement(), None);
+}
+
+#[test]
 fn keys_that_a_removed_node_may_hold_are_never_activated() {
     let mut world = World::new();
     let hash = EventHash([7; 32]);

@@ -28,7 +28,7 @@ macro_rules! reductions {
             | Event::SessionKilled { .. }
             | Event::EdgeDrained { .. }
             | Event::ControlNodeRemoved { .. }
-            | Event::KeysRetired {}
+            | Event::KeysRetired { .. }
             | Event::ClockSetBack { .. }
             | Event::TwoAdministratorRuleSet { enabled: true, .. }
     };
