@@ -138,6 +138,21 @@ def test_a_copy_of_sensitive_data_and_its_new_column(dev):
     assert not [it for it in findings(dev, "new-sensitive-column") if it.startswith("leads ")]
 
 
+def test_a_copy_through_a_temporary_table_or_into_a_renamed_table(dev):
+    dev.apply_policy(CREATES_TABLES.replace("hold-ddl", "hold-ddl,pack.hold-destructive"))
+    dev.psql("ADMIN", "CREATE TEMP TABLE scratch AS SELECT email FROM customers", "CREATE TABLE via_query AS SELECT * FROM scratch",
+             "BEGIN", "CREATE TABLE via_like (LIKE customers)", "COMMIT",
+             "CREATE TABLE via_nothing AS SELECT id FROM products",
+             "BEGIN", "CREATE TABLE via_insert (note text)", "INSERT INTO via_insert SELECT * FROM scratch", "COMMIT",
+             "BEGIN", "CREATE TABLE draft (note text)", "ALTER TABLE draft RENAME TO via_rename",
+             "INSERT INTO via_rename SELECT ssn FROM customers", "COMMIT")
+    dev.apply_policy("")
+
+    # The tables via_like and via_nothing have received no sensitive data.
+    found = [re.search(r"table (via_\w+) in shop: customers.(.*)", it) for it in findings(dev, "sensitive-data-copied")]
+    assert sorted(it.groups() for it in found if it) == [("via_insert", "email"), ("via_query", "email"), ("via_rename", "ssn")]
+
+
 def test_a_direct_connection(dev):
     apply_rules(dev, "bypassed-writ")
     assert findings(dev, "bypassed-writ") == []
