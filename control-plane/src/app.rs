@@ -23,7 +23,6 @@ use writ_node::{Clock, metrics_port};
 
 use crate::approval_expiry::expire_when_due;
 use crate::auth::Authenticator;
-use crate::auth::rate_limits::CallLimits;
 use crate::bootstrap::bootstrap;
 use crate::detections::{Detector, LakeAccess};
 use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
@@ -320,7 +319,6 @@ impl AppComponents {
         let authenticator =
             Authenticator { leader: Arc::clone(&self.leader), keys: Arc::clone(&self.keys) };
         let handlers = Arc::new(GuardedHandlers {
-            limits: CallLimits::default(),
             authenticator: authenticator.clone(),
             admin: admin.into(),
             cluster: cluster.into(),
@@ -377,6 +375,7 @@ impl AppComponents {
 
         AdminHandler {
             leases,
+            limits: Arc::clone(&edges.limits),
             queries: Arc::clone(&edges.queries),
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
@@ -464,6 +463,7 @@ impl AppComponents {
             keys: Arc::clone(&self.keys),
             fleet,
             connections,
+            limits: Arc::default(),
             queries: Arc::default(),
             publisher,
             store: Arc::clone(&self.store),

@@ -69,3 +69,20 @@ channels: {{chat: {{slack: {{url_env: WRIT_SECRET_CHAT}}, allow_private: true}}}
     assert "3 removed" in apply(smaller, "--prune")
     assert writ_json(dev, "templates", "list", token="ADMIN") == []
     assert "service:mailer stays disabled" in apply(manifest, "--dry-run")
+
+
+def test_dry_runs_test_only_a_few_guesses_of_a_secret(new_dev):
+    dev = new_dev().start()
+    file = dev.work / "writ.yaml"
+    file.write_text("channels: {chat: {slack: {url_env: WRIT_SECRET_CHAT}, allow_private: true}}")
+
+    def apply(secret, *options):
+        done = dev.writ("apply", "-f", file, *options, token="ADMIN", check=False, env={"WRIT_SECRET_CHAT": f"http://127.0.0.1:9/{secret}"})
+        return done.stdout + done.stderr
+
+    apply("stored")
+    for guess in range(19):
+        assert "1 to change" in apply(guess, "--dry-run")
+    assert "more than 20 different secrets for channel chat" in apply("another", "--dry-run")
+    assert "different secrets" in dev.writ("cluster", "events", "--json", token="ADMIN").stdout
+    assert apply("stored", "--dry-run").startswith("No changes"), "control"

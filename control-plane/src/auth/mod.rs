@@ -4,6 +4,7 @@ pub(crate) mod caller;
 pub(crate) mod machine_proofs;
 pub(crate) mod nodes;
 pub(crate) mod rate_limits;
+pub(crate) mod secret_guesses;
 
 use std::sync::Arc;
 

@@ -12,12 +12,16 @@ use parking_lot::Mutex;
 use tonic::Status;
 use writ_model::PrincipalId;
 
-use crate::operations::{Credential, Operation};
+use crate::auth::secret_guesses::SecretGuesses;
+use crate::operations::{Credential, Operation, RateLimit};
 
 /// The login calls of one method that a client can make at once. An office behind one address counts as one client.
 const LOGIN_BURST: u32 = 100;
 /// The factor by which an administrator's limits are higher.
 const ADMINISTRATOR_FACTOR: u32 = 10;
+/// The statements of one principal that edges can hold at once, and the time after which they can hold one more.
+const HOLD_BURST: u32 = 1_000;
+const HOLD_INTERVAL: Duration = Duration::from_secs(1);
 /// The most buckets of one kind. When they are used up, those that are closest to full are forgotten.
 const BUCKETS_MAX: usize = 65_536;
 
@@ -63,6 +67,7 @@ pub(crate) struct CallLimits {
     networks: TokenBuckets<IpAddr>,
     /// By the principal, and the person for whom it acts. One user of a shared agent cannot use up another's limit.
     principals: TokenBuckets<(PrincipalId, Option<PrincipalId>)>,
+    pub(crate) secret_guesses: SecretGuesses,
 }
 
 impl CallLimits {
@@ -93,19 +98,20 @@ impl CallLimits {
         )))
     }
 
-    /// Counts a call of `principal`, and fails if it has made too many of this method.
+    /// Counts a call of `principal`, and fails if it has made too many of this `kind`.
     pub(crate) fn check_principal_rate(
         &self,
-        operation: &Operation,
+        kind: &'static str,
+        rate: RateLimit,
         principal: &PrincipalId,
         acts_for: Option<&PrincipalId>,
         is_administrator: bool,
         now: Instant,
     ) -> Result<(), Status> {
         let factor = if is_administrator { ADMINISTRATOR_FACTOR } else { 1 };
-        let (burst, interval) = operation.rate.burst_and_interval();
+        let (burst, interval) = rate.burst_and_interval();
         if self.principals.try_take(
-            ((principal.clone(), acts_for.cloned()), operation.method),
+            ((principal.clone(), acts_for.cloned()), kind),
             burst * factor,
             interval / factor,
             now,
@@ -114,6 +120,22 @@ impl CallLimits {
         }
         Err(Status::resource_exhausted(format!(
             "{principal} has made too many requests of this kind; try again in a few seconds"
+        )))
+    }
+
+    /// Counts a statement that an edge holds for `principal`, and fails if there have been too many.
+    pub(crate) fn check_hold_rate(
+        &self,
+        principal: &PrincipalId,
+        acts_for: Option<&PrincipalId>,
+        now: Instant,
+    ) -> Result<(), Status> {
+        let key = ((principal.clone(), acts_for.cloned()), "RequestApproval");
+        if self.principals.try_take(key, HOLD_BURST, HOLD_INTERVAL, now) {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(format!(
+            "{principal} has sent too many statements that need an approval; try again in a few seconds"
         )))
     }
 }
@@ -152,8 +174,11 @@ mod tests {
                 .expect("listed");
             let principal = principal.parse().expect("an ID");
             let now = start + Duration::from_secs(seconds);
+            let Operation { method, rate, .. } = *operation;
             let call = || {
-                limits.check_principal_rate(operation, &principal, None, is_administrator, now).ok()
+                limits
+                    .check_principal_rate(method, rate, &principal, None, is_administrator, now)
+                    .ok()
             };
             std::iter::from_fn(call).count()
         };
@@ -162,5 +187,20 @@ mod tests {
         assert_eq!(admitted("StartDelegation", "user:anna", false, 10), 5);
         assert_eq!(admitted("WhoAmI", "user:anna", false, 10), 2_000);
         assert_eq!(admitted("StartDelegation", "user:ada", true, 10), 2_000);
+    }
+
+    #[test]
+    fn held_statements_are_limited_for_each_principal() {
+        let limits = CallLimits::default();
+        let start = Instant::now();
+        let admitted = |principal: &str, seconds| {
+            let principal = principal.parse().expect("an ID");
+            let now = start + Duration::from_secs(seconds);
+            std::iter::from_fn(|| limits.check_hold_rate(&principal, None, now).ok()).count()
+        };
+
+        assert_eq!(admitted("service:batch", 0), 1_000);
+        assert_eq!(admitted("service:batch", 10), 10);
+        assert_eq!(admitted("user:anna", 10), 1_000);
     }
 }

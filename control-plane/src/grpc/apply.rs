@@ -9,6 +9,7 @@ use writ_proto::v1;
 use writ_proto::v1::change::Change;
 
 use crate::auth::caller::Caller;
+use crate::auth::secret_guesses::OfferedSecret;
 use crate::convert;
 use crate::convert::{invalid_argument, parse_id, require_field, to_status};
 use crate::grpc::admin_handler::AdminHandler;
@@ -23,6 +24,14 @@ fn prefix_error(label: &str, error: &Status) -> Status {
         format!("{label}: {}", error.message()),
         error.metadata().clone(),
     )
+}
+
+fn offered_secret(change: &v1::Change) -> Option<OfferedSecret> {
+    match change.change.as_ref()? {
+        Change::AddChannel(request) => OfferedSecret::of_channel(request),
+        Change::Federation(request) => OfferedSecret::of_trust_change(request),
+        Change::Command(_) | Change::RemoveChannel(_) => None,
+    }
 }
 
 /// The changes of one request, as commands. The three lists have one entry for each change.
@@ -46,7 +55,9 @@ impl AdminHandler {
         request: v1::ApplyRequest,
     ) -> Result<v1::ApplyReply, Status> {
         let v1::ApplyRequest { changes, dry_run } = request;
+        let secrets: Vec<_> = changes.iter().filter_map(offered_secret).collect();
         let batch = self.parse_batch(changes)?;
+        self.count_secret_guesses(caller, &secrets).await?;
 
         // Predict whether each command changes anything and whether it needs an approval.
         let state = self.leader.state();

@@ -10,6 +10,7 @@ use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
 
 use crate::auth::caller::Caller;
+use crate::auth::secret_guesses::OfferedSecret;
 use crate::convert::{invalid_argument, parse_id, parse_ids, require_field, to_status, to_strings};
 use crate::grpc::admin_handler::{AdminHandler, outcome_to_submit_reply};
 use crate::notifications::{ChannelTarget, MailTarget};
@@ -124,7 +125,10 @@ impl AdminHandler {
         caller: &Caller,
         request: v1::AddChannelRequest,
     ) -> Result<v1::SubmitReply, Status> {
+        let secret = OfferedSecret::of_channel(&request);
         let (command, target) = self.parse_channel(Some(caller.id()), request)?;
+        self.count_secret_guesses(caller, secret.as_slice()).await?;
+
         // Decide first, so that only an administrator can make this node resolve a name.
         if self.can_run_command(caller, &command) {
             self.probe_server_named_by_command(&command, Some(&target)).await?;

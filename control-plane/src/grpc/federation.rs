@@ -14,6 +14,7 @@ use writ_proto::v1::federation_change::Change;
 use writ_proto::v1::federation_setting::Kind;
 
 use crate::auth::caller::Caller;
+use crate::auth::secret_guesses::OfferedSecret;
 use crate::convert::{invalid_argument, parse_id, require_field};
 use crate::federation::{LoginError, LoginFlow, LoginProgress, LoginStart, LoginToken};
 use crate::grpc::admin_handler::{AdminHandler, outcome_to_submit_reply};
@@ -95,7 +96,10 @@ impl AdminHandler {
         caller: &Caller,
         request: v1::FederationChange,
     ) -> Result<v1::SubmitReply, Status> {
+        let secret = OfferedSecret::of_trust_change(&request);
         let command = self.parse_trust_change(request)?.into();
+        self.count_secret_guesses(caller, secret.as_slice()).await?;
+
         // Decide first, so that only an administrator can make this node contact a URL.
         if self.can_run_command(caller, &command) {
             self.probe_server_named_by_command(&command, None).await?;

@@ -14,7 +14,6 @@ use tonic::codegen::{Service, http};
 use tonic::metadata::MetadataMap;
 use tonic::server::NamedService;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
-use writ_control_core::GROUP_ADMINS;
 use writ_node::unauthenticated::UnauthenticatedConnections;
 use writ_proto::v1::admin_service_server::AdminServiceServer;
 use writ_proto::v1::cluster_service_server::ClusterServiceServer;
@@ -22,7 +21,6 @@ use writ_proto::v1::console_service_server::ConsoleServiceServer;
 use writ_proto::v1::monitoring_service_server::MonitoringServiceServer;
 use writ_proto::v1::replication_service_server::ReplicationServiceServer;
 
-use crate::auth::rate_limits::CallLimits;
 use crate::auth::{Authenticator, PresentedCredentials, RequestSender};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::grpc::admin_service::AdminRpcs;
@@ -34,14 +32,13 @@ use crate::grpc::leader_forwarding::{
     GrpcResponseFuture, LeaderForwarder, OriginalClient, peer_certificate,
 };
 use crate::grpc::monitoring::MonitoringRpcs;
-use crate::operations::{self, Operation, Routing, SizeLimit};
+use crate::operations::{self, Operation, RateLimit, Routing, SizeLimit};
 use crate::push::frames::MESSAGE_HEADER_BYTES;
 use crate::raft::ReplicationHandler;
 
 /// The handlers, which can be reached only through a [`CallGuard`].
 pub(crate) struct GuardedHandlers {
     pub(crate) authenticator: Authenticator,
-    pub(crate) limits: CallLimits,
     pub(crate) admin: Arc<AdminHandler>,
     pub(crate) cluster: Arc<ClusterHandler>,
     pub(crate) edges: Arc<EdgeHandler>,
@@ -130,7 +127,7 @@ impl CallGuard {
             None => writ_node::client_address::current_http_client_ip(),
         };
         let Some(client_ip) = client_ip else { return Ok(()) };
-        self.handlers.limits.check_login_rate(operation, client_ip, Instant::now())
+        self.handlers.admin.limits.check_login_rate(operation, client_ip, Instant::now())
     }
 
     /// Lets the request's connection stay open if the request authenticates it. A delegation's
@@ -203,18 +200,13 @@ struct AuthorizingService {
 impl AuthorizingService {
     /// Returns the call's sender if it may make the call now.
     async fn authorize(&self, presented: &PresentedCredentials) -> Result<RequestSender, Status> {
-        let GuardedHandlers { authenticator, limits, admin, .. } = &*self.handlers;
+        let GuardedHandlers { authenticator, admin, .. } = &*self.handlers;
         let sender = authenticator.authorize(self.operation, presented).await?;
 
-        if let RequestSender::Principal(caller) = &sender {
-            let is_administrator = admin.leader.state().is_member(caller.id(), &[GROUP_ADMINS]);
-            limits.check_principal_rate(
-                self.operation,
-                caller.id(),
-                caller.delegation().map(|it| &it.person),
-                is_administrator,
-                Instant::now(),
-            )?;
+        if let RequestSender::Principal(caller) = &sender
+            && self.operation.rate != RateLimit::Commands
+        {
+            admin.count_call(caller, self.operation.method, self.operation.rate)?;
         }
         Ok(sender)
     }

@@ -7,7 +7,7 @@ use super::terms::Credential::{
     ControlNode, Edge, InMessage, Machine, Node, Public, ScimToken, Token, TokenOrDelegation,
     TokenOrMachine,
 };
-use super::terms::RateLimit::{Changes, Reads};
+use super::terms::RateLimit::{Changes, Commands, Reads};
 use super::terms::Routing::{Leader, LeaderOrLocal, LeaderStream, Local};
 use super::terms::SizeLimit::{Large, Medium, Small};
 use super::terms::{Credential, HttpRoute, Operation};
@@ -89,7 +89,7 @@ pub fn find(path: &str) -> Option<&'static Operation> {
 #[rustfmt::skip]
 pub static OPERATIONS: &[Operation] = &[
     // Configuration. `decide` authorizes each command.
-    admin_rpc("Submit", Token, ANY_GROUP).with_rate_limit(Changes).with_size_limit(Medium).with_http_routes(&[
+    admin_rpc("Submit", Token, ANY_GROUP).with_rate_limit(Commands).with_size_limit(Medium).with_http_routes(&[
         route("POST", "/principals", "add_principal", "Add a user, a service or an agent. For `admins`.")
             .with_request_field("add_principal.principal"),
         route("POST", "/principals/{id}/disable", "disable_principal", "Disable a principal and end its sessions. For `admins`.")

@@ -61,6 +61,8 @@ pub enum RateLimit {
     Reads,
     /// For a call with which a principal can add events.
     Changes,
+    /// Like `Changes`, but the handler counts the call, because one command has a limit of its own.
+    Commands,
 }
 
 impl RateLimit {
@@ -69,7 +71,7 @@ impl RateLimit {
     pub const fn burst_and_interval(self) -> (u32, Duration) {
         match self {
             Self::Reads => (2_000, Duration::from_millis(10)),
-            Self::Changes => (200, Duration::from_secs(2)),
+            Self::Changes | Self::Commands => (200, Duration::from_secs(2)),
         }
     }
 }

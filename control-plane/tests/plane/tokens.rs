@@ -412,3 +412,22 @@ async fn issued_token_can_be_listed_and_revoked_by_its_issuer() {
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
     assert_eq!(list(&mut dana).await, []);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_whose_rate_limit_is_used_up_can_still_revoke_all_own_tokens() {
+    let world = World::new().await;
+    let mut dana = world.person("user:dana", &["developers"], "").await;
+    let revoke_all =
+        |id: &str| Command::RevokeAllTokens(v1::RevokeAllTokens { principal: id.to_owned() });
+
+    let mut codes = Vec::new();
+    while codes.last() != Some(&Code::ResourceExhausted) {
+        let refused = submit(&mut dana, revoke_all("user:admin")).await.expect_err("not her own");
+        codes.push(refused.code());
+        assert!(codes.len() < 2_000, "control: other commands are limited");
+    }
+
+    submit(&mut dana, revoke_all("user:dana")).await.expect("it has its own limit");
+    let ended = dana.who_am_i(v1::Empty {}).await.expect_err("revoked");
+    assert_eq!(ended.code(), Code::Unauthenticated);
+}

@@ -4,6 +4,7 @@
 mod flows;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use rustls_pki_types::CertificateDer;
 use tokio::sync::mpsc;
@@ -18,6 +19,7 @@ use writ_proto::v1::edge_service_server::EdgeService;
 
 use self::flows::FlowPublisher;
 use crate::auth::nodes::CallingNode;
+use crate::auth::rate_limits::CallLimits;
 use crate::convert::{invalid_argument, parse_id, to_status};
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::query_relay::QueryRelay;
@@ -40,6 +42,7 @@ pub(crate) struct EdgeHandler {
     pub(crate) keys: Arc<ControlPlaneKeys>,
     pub(crate) fleet: Arc<FleetTracker>,
     pub(crate) connections: Arc<EdgeConnections>,
+    pub(crate) limits: Arc<CallLimits>,
     pub(crate) queries: Arc<QueryRelay>,
     pub(crate) publisher: Arc<ConfigPublisher>,
     pub(crate) store: Arc<RaftStore>,
@@ -306,6 +309,8 @@ impl EdgeService for EdgeHandler {
         // The edge either asks for a new approval, or "claims" one that was granted in advance for
         // a statement template or a script.
         let command = if claimed_id.is_empty() {
+            let acts_for = request.on_behalf_of.last();
+            self.limits.check_hold_rate(&request.principal, acts_for, Instant::now())?;
             let id = convert::parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
             approvals::ApprovalCommand::RequestApproval { id, request: request.clone() }
         } else {
