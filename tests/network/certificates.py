@@ -71,6 +71,20 @@ def make_certificates(directory):
     make("flat-root", None, f"{CA},pathlen:0", subject="flat-root")
     make_issuer("too-deep", "flat-root", CA)
 
+    def make_ca_file(name, issuer, revoked):
+        """Writes NAME.crt, which has the root and a revocation list of `issuer`."""
+        (directory / f"{name}.index").touch()
+        (directory / "ca.cnf").write_text(f"[ca]\ndefault_ca=own\n[own]\ndatabase={name}.index\ndefault_md=sha256\ndefault_crl_days=2\n")
+        authority = f"ca -config ca.cnf -cert {issuer}.crt -keyfile {issuer}.key"
+        openssl(f"{authority} -revoke {revoked}.crt")
+        openssl(f"{authority} -gencrl -out {name}.crl")
+        (directory / f"{name}.crt").write_text((directory / "root.crt").read_text() + (directory / f"{name}.crl").read_text())
+
+    make_ca_file("revokes-v1", "root", "root-v1")
+    make_ca_file("revokes-v3", "intermediate", "intermediate-v3")
+    make_ca_file("revokes-intermediate", "root", "intermediate")
+    (directory / "damaged-list.crt").write_text((directory / "revokes-v1.crt").read_text().replace("CRL-----\n", "CRL-----\n!", 1))
+
     if os.geteuid() == 0:
         for key in directory.glob("*.key"):
             shutil.chown(key, "postgres")

@@ -136,6 +136,16 @@ def test_the_edge_refuses_a_certificate_that_libpq_refuses(dev, case):
     assert re.search(cause, outcome, re.I), outcome
 
 
+@pytest.mark.parametrize("certificate, ca, expected", [
+    ("root-v1", "revokes-v1", "revocation list in"), ("intermediate-v3", "revokes-v3", "revocation list in"),
+    ("intermediate-v3", "revokes-intermediate", ISSUER), ("root-v3", "damaged-list", "malformed revocation list"),
+    ("root-v3", "revokes-v1", "^connected$"), ("intermediate-v1", "revokes-v3", "^connected$")])
+def test_the_edge_refuses_a_certificate_that_a_list_in_the_ca_file_revokes(dev, certificate, ca, expected):
+    serve(dev, certificate)
+    outcome = edge_outcome(dev, *apply_database(dev, "verify-full", ca))
+    assert re.search(expected, outcome, re.I), outcome
+
+
 @pytest.mark.parametrize("version", ["1.2", "1.3"])
 def test_the_edge_exchanges_keys_with_p521(dev, version):
     serve(dev, "rsa-v1", version, curve="secp521r1")

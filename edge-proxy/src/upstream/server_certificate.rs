@@ -3,6 +3,7 @@
 //! rustls accepts only the forms that the web allows. The PostgreSQL manual's commands make others: X.509 version 1, a
 //! self-signed CA certificate as the server's own, and a host name only in the subject. These are accepted from a private CA.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -10,12 +11,13 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::crypto::{
     WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key,
 };
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use x509_parser::oid_registry::OID_PKCS1_RSASSAPSS;
 use x509_parser::prelude::{
-    FromDer, GeneralName, ParsedExtension, X509Certificate, X509Extension, X509Version,
+    CertificateRevocationList, FromDer, GeneralName, ParsedExtension, X509Certificate,
+    X509Extension, X509Version,
 };
 
 /// The most certificates above the server's own.
@@ -27,8 +29,45 @@ pub(super) enum TrustedIssuers {
     /// The handshake must only prove that the server has the certificate's key.
     Any,
     System(Vec<CertificateDer<'static>>),
-    /// The certificates in the database's CA file.
-    Private(Vec<CertificateDer<'static>>),
+    /// The certificates and the revocation lists in the database's CA file.
+    Private(Vec<CertificateDer<'static>>, RevokedCertificates),
+}
+
+/// The certificates that revocation lists name, by issuer and serial number.
+///
+/// The lists come from the file that has the trusted CAs, and can only reduce trust. Their signatures and dates are
+/// therefore not checked.
+#[derive(Debug)]
+pub(super) struct RevokedCertificates(BTreeSet<(String, Vec<u8>)>);
+
+impl RevokedCertificates {
+    /// Returns `None` if a list is malformed.
+    pub(super) fn from_lists(lists: &[CertificateRevocationListDer<'_>]) -> Option<Self> {
+        let mut revoked = BTreeSet::new();
+        for der in lists {
+            let (_, list) = CertificateRevocationList::from_der(der).ok()?;
+            let issuer = list.issuer().to_string();
+            for entry in list.iter_revoked_certificates() {
+                revoked.insert((issuer.clone(), entry.serial().to_bytes_be()));
+            }
+        }
+        Some(Self(revoked))
+    }
+
+    fn check(&self, der: &CertificateDer<'_>) -> Result<(), CertificateError> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+
+        let certificate = parse(der)?;
+        let identity = (certificate.issuer().to_string(), certificate.serial.to_bytes_be());
+        if self.0.contains(&identity) { Err(CertificateError::Revoked) } else { Ok(()) }
+    }
+
+    /// Returns those of `certificates` that are not revoked.
+    fn remove_from<'a>(&self, certificates: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
+        certificates.iter().filter(|it| self.check(it).is_ok()).cloned().collect()
+    }
 }
 
 #[derive(Debug)]
@@ -313,7 +352,11 @@ impl ServerCertVerifier for ServerVerifier {
             }
             // A private CA may also issue the forms that only libpq accepts, such as X.509
             // version 1. If a strict check fails, the more lenient one decides.
-            TrustedIssuers::Private(roots) => {
+            TrustedIssuers::Private(roots, revoked) => {
+                revoked.check(end_entity)?;
+                let roots = &revoked.remove_from(roots);
+                let intermediates = &revoked.remove_from(intermediates);
+
                 let anchors = eligible_trust_anchors(roots, intermediates, now);
                 if self.check_strictly(end_entity, intermediates, &anchors, host, now).is_err() {
                     self.check_leniently(end_entity, intermediates, roots, host, now)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -18,11 +18,11 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::credential::{ConnectTarget, CredentialSources, UsedCredentials};
 use super::error::ConnectError;
 use super::format_host_port;
-use super::server_certificate::{ServerVerifier, TrustedIssuers};
+use super::server_certificate::{RevokedCertificates, ServerVerifier, TrustedIssuers};
 
 /// The hint for an unusable CA file.
 const CA_FILE_HINT: &str = "name a PEM file of trusted certificates with --tls-ca-file";
-/// The part of a CA file that is read, in bytes. A system's bundle has about 200 kB.
+/// The largest CA file, in bytes. A system's bundle has about 200 kB.
 const CA_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The system's CA bundle.
 const SYSTEM_CA_FILE: &str = "/etc/ssl/certs/ca-certificates.crt";
@@ -40,6 +40,7 @@ pub(crate) async fn handshake(
         .map_err(|_| failed("the host is neither a DNS name nor an address".to_owned()))?;
     TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|error| {
         let next = match error.get_ref().and_then(|it| it.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(rustls::CertificateError::Revoked)) => "a revocation list in the database's --tls-ca-file names the certificate, so give the server a new one",
             Some(rustls::Error::InvalidCertificate(_) | rustls::Error::General(_)) => "check the certificate's name and issuer, and the database's --tls-ca-file",
             Some(rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure) | rustls::Error::PeerIncompatible(_)) => {
                 "the server offers no cipher or key type that the edge supports; allow TLS 1.3, or TLS 1.2 with ECDHE and AES-GCM, and use an ordinary RSA, ECDSA or Ed25519 key"
@@ -69,14 +70,15 @@ async fn build_client_config(
     let checks_name = database.tls == UpstreamTls::VerifyFull;
     let issuers = match database.tags.get(CA_FILE_TAG) {
         Some(file) => {
-            let roots = load_root_certificates(file).await?;
-            TrustedIssuers::Private(roots)
+            let pem = read_ca_file(file).await?;
+            let roots = parse_root_certificates(file, &pem)?;
+            TrustedIssuers::Private(roots, parse_revocation_lists(file, &pem)?)
         }
         None if checks_name => {
             let configured_file = std::env::var("SSL_CERT_FILE");
             let file = configured_file.as_deref().unwrap_or(SYSTEM_CA_FILE);
-            let roots = load_root_certificates(file).await?;
-            TrustedIssuers::System(roots)
+            let pem = read_ca_file(file).await?;
+            TrustedIssuers::System(parse_root_certificates(file, &pem)?)
         }
         None if database.tls == UpstreamTls::Require => TrustedIssuers::Any,
         None => return Err(CA_FILE_HINT.to_owned()),
@@ -137,13 +139,32 @@ async fn load_client_certificate(
     Ok((chain, key))
 }
 
-async fn load_root_certificates(file: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+async fn read_ca_file(file: &str) -> Result<Vec<u8>, String> {
     let mut pem = Vec::new();
     let read = async {
-        tokio::fs::File::open(file).await?.take(CA_FILE_BYTES_MAX).read_to_end(&mut pem).await
+        tokio::fs::File::open(file).await?.take(CA_FILE_BYTES_MAX + 1).read_to_end(&mut pem).await
     };
     read.await.map_err(|error| format!("{file}: {error}; {CA_FILE_HINT}"))?;
-    let store: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
+
+    // The rest of the file could revoke a certificate.
+    if pem.len() as u64 > CA_FILE_BYTES_MAX {
+        return Err(format!("{file} is larger than 4 MiB; {CA_FILE_HINT}"));
+    }
+    Ok(pem)
+}
+
+fn parse_revocation_lists(file: &str, pem: &[u8]) -> Result<RevokedCertificates, String> {
+    // A damaged block matters only if it may be a revocation list.
+    let lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(pem).flatten().collect();
+    let begun_count = String::from_utf8_lossy(pem).matches("-----BEGIN X509 CRL").count();
+    match RevokedCertificates::from_lists(&lists) {
+        Some(revoked) if lists.len() == begun_count => Ok(revoked),
+        _ => Err(format!("{file} has a malformed revocation list; replace its X509 CRL block")),
+    }
+}
+
+fn parse_root_certificates(file: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let store: Vec<_> = CertificateDer::pem_slice_iter(pem).flatten().collect();
     if store.is_empty() {
         return Err(format!("{file} holds no certificate; {CA_FILE_HINT}"));
     }
