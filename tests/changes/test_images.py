@@ -182,6 +182,19 @@ def test_images_are_erased_on_request_by_age_and_by_size(dev):
     assert left.split() == [f"{large}|erased", f"{new}|"]
 
 
+def test_the_set_up_of_images_and_roles_is_in_the_lake(dev):
+    number = change(dev, "UPDATE customers SET loyalty_tier = loyalty_tier WHERE id = 32")
+    dev.writ("changes", "erase", "shop", "--table", "customers", "--row", "id=32", token="ADMIN")
+    assert dev.direct(f"SELECT marker FROM writ.images WHERE change = {number}") == "erased"
+    dev.writ("databases", "harden", "shop", "--check", token="DBA1", check=False)
+    dev.writ("databases", "harden", "shop", "--apply", token="ADMIN", check=False)
+
+    query = "SELECT DISTINCT actor_user, application_name FROM sessions WHERE end_reason LIKE 'setup%'"
+    until("the record", lambda: "user:ada|writ roles: set up the roles" in dev.psql_lake(query))
+    recorded = dev.psql_lake(query)
+    assert "user:ada|writ roles: erase row images" in recorded and "user:dbora" not in recorded
+
+
 def test_the_edge_deletes_expired_images_by_itself(dev):
     old = change(dev, "UPDATE products SET stock = 5 WHERE id = 28")
     new = change(dev, "UPDATE products SET stock = 5 WHERE id = 29")
