@@ -4,7 +4,7 @@ import psycopg2
 import pytest
 
 from corpus import wire
-from testkit.dev import SSN, until
+from testkit.dev import CREATES_TABLES, SSN, until
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -135,6 +135,23 @@ def test_a_setting_changes_only_under_a_listed_name(dev):
     assert dev.psql("DEVELOPER", "SET app.tenant = 7", "SELECT current_setting('app.tenant')") == "SET\n7"
 
 
+def test_the_settings_of_a_preloaded_module_are_not_taken_for_an_applications(dev):
+    change = "SET basic_archive.later = 1"
+    assert told(dev, "DEVELOPER", change) == "SET\n", "control"
+
+    dev.as_superuser("ALTER DATABASE shop SET session_preload_libraries = basic_archive")
+    dev.as_superuser("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'shop_app'")
+    until("the refusal", lambda: "rare-sql" in told(dev, "DEVELOPER", change))
+    assert told(dev, "DEVELOPER", "SET app.tenant = 7") == "SET\n"
+
+
+def test_no_schema_gets_the_name_of_the_database_login(dev):
+    dev.apply_policy(CREATES_TABLES)
+    assert told(dev, "DEVELOPER", "CREATE SCHEMA shop_other") == "CREATE SCHEMA\n", "control"
+    for text in ("CREATE SCHEMA shop_app", "CREATE SCHEMA AUTHORIZATION CURRENT_USER", "ALTER SCHEMA shop_other RENAME TO shop_app"):
+        assert "like the database login" in told(dev, "DEVELOPER", text), text
+
+
 def test_a_masked_session_gets_no_log_or_debug_messages(dev):
     commands = ["SET client_min_messages = debug5", "SELECT 1"]
     assert "DEBUG" in told(dev, "DIRECT", *commands), "control"
@@ -188,7 +205,7 @@ def test_an_error_inside_a_trigger_quotes_no_masked_value(dev, cast, note, code)
 
 
 @pytest.mark.parametrize("name, action", [
-    ("check", "INSERT INTO checked_{0} VALUES (value)"), ("notice", "EXECUTE format(''DROP TABLE IF EXISTS %I'', value)"),
+    ("check", "INSERT INTO checked_{0} VALUES (value)"), ("notice", "EXECUTE format(''DROP SEQUENCE IF EXISTS %I'', value)"),
     ("context", "EXECUTE format(''SELECT 1 / 0 AS %I'', value)")], ids=["check", "notice", "context"])
 def test_a_message_with_a_harmless_code_quotes_no_masked_value_from_a_trigger(dev, name, action):
     table = f"fires_{name}"

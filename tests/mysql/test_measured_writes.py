@@ -458,6 +458,21 @@ def test_a_trigger_that_truncates_or_reaches_a_deferred_change_does_not_pass(sho
 
 
 @postgresql_only
+def test_a_trigger_that_removes_rows_by_ddl_or_in_a_procedure_does_not_pass(shop):
+    victim = shop.create_table(3)
+    shop.direct(f"CREATE PROCEDURE empties() LANGUAGE sql AS 'TRUNCATE {victim}'", "CREATE PROCEDURE idles() LANGUAGE sql AS 'SELECT 1'")
+    refused = [f"EXECUTE 'TRUNCATE ' || '{victim}'", f"DROP TABLE {victim}", f"ALTER TABLE {victim} DROP n",
+               f"ALTER TABLE {victim} ALTER n TYPE int USING 0", "CALL empties()", "EXECUTE 'CALL empties()'"]
+    allowed = ["CALL idles()", "DROP TABLE IF EXISTS scratch", "IF TG_OP <> 'TRUNCATE' THEN EXECUTE 'SELECT 1'; END IF"]
+
+    for body in refused + allowed:
+        table = shop.create_table(1)
+        add_trigger(shop, table, body)
+        assert ("cannot count" in shop.connect("AGENT").run(f"UPDATE {table} SET n = 2 WHERE id = 1").error) == (body in refused), body
+    assert shop.count(victim) == 3
+
+
+@postgresql_only
 def test_a_write_is_rolled_back_if_the_server_does_not_count_rows(dev, shop, request):
     table = shop.create_table(3)
     update = f"UPDATE {table} SET n = n + 1 WHERE id = 1"

@@ -229,6 +229,12 @@ pub struct ImplicitCode {
     /// The volatile built-in functions that any default, constraint, trigger condition or row policy calls.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volatile_built_ins: Vec<u32>,
+    /// The built-in functions that each table's defaults and checks call, by OID. Immutable ones and `nextval` are left out.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub built_in_calls: BTreeMap<u32, Vec<u32>>,
+    /// The prefixes of the settings that the server's loaded modules define, in lower case.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub module_prefixes: Vec<String>,
     /// Columns that generated columns and row security policies read.
     pub dependencies: Vec<ColumnDependency>,
     /// Constraints that can reveal data.

@@ -19,6 +19,8 @@ pub enum RareSql {
     HiddenType(String),
     /// A temporary relation has the name of this permanent relation.
     HiddenRelation(String),
+    /// A schema gets the name of the database login. It would come first in the search path of sessions that are already open.
+    LoginSchema(String),
     /// This temporary view is created. It lets a temporary name reach real rows.
     TemporaryView(String),
 }
@@ -60,6 +62,12 @@ impl RareSql {
                     "a temporary relation named {name} hides the permanent relation of that name"
                 ),
                 "choose another name, or drop the temporary relation",
+            ),
+            Self::LoginSchema(name) => (
+                format!(
+                    "a schema named {name}, like the database login, would change the search path of open sessions"
+                ),
+                "choose another name, or create the schema with `writ migrate`",
             ),
             Self::TemporaryView(_) => return None,
         };

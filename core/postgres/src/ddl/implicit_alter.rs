@@ -7,6 +7,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
 use writ_model::{Relation, StatementKind as Kind};
 
+use crate::RareSql;
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::ddl::temporary_relations::{check_temporary_name, is_temporary};
 use crate::names::search_path::ResolvedRelation;
@@ -117,6 +118,17 @@ impl FactCollector {
         let is_there = resolver.names.search_path.contains(&name);
         if resolver.names.is_on_default_path(&name) && !is_there {
             self.add_kind(Kind::Alter, clause);
+        }
+        self.check_new_schema_name(&name, resolver);
+    }
+
+    /// Reports a new schema that `$user` would stand for.
+    pub(crate) fn check_new_schema_name(&mut self, name: &str, resolver: &NameResolver<'_>) {
+        let names = &resolver.names;
+        let is_login = name == names.role || names.main_role.as_deref() == Some(name);
+        let mut known_schemas = names.search_path.iter().chain(&names.default_path.schemas);
+        if is_login && !known_schemas.any(|schema| schema == name) {
+            self.rare_sql.insert(RareSql::LoginSchema(name.to_owned()));
         }
     }
 }

@@ -66,6 +66,7 @@ impl Analyzer<'_> {
                 if object_type == O::ObjectSchema {
                     let old_name = &rename.subname;
                     script.record_schema_rename(old_name, new_name, resolver, collector);
+                    collector.check_new_schema_name(new_name, resolver);
                 }
 
                 // These forms include RENAME ATTRIBUTE, which renames a column.

@@ -284,7 +284,7 @@ fn type_can_run_user_code(catalog: &Catalog, name: &str) -> bool {
         })
 }
 
-/// Returns the user-defined functions in the expressions that LIKE or INHERITS copies to a new
+/// Returns the functions in the expressions that LIKE or INHERITS copies to a new
 /// table. Each has the form `schema.name`.
 fn functions_copied_to_new_table(
     resolver: &NameResolver<'_>,
@@ -300,9 +300,11 @@ fn functions_copied_to_new_table(
         let ResolvedRelation::Relation(relation) = resolved else { continue };
 
         // A hook is a function that runs implicitly, for example in a default or a constraint.
-        for hook in catalog.relation_hooks(relation.oid) {
-            let is_copied = !matches!(hook.event, HookEvent::Trigger | HookEvent::Policy);
-            if is_copied && let Some(function) = catalog.function_by_oid(hook.function) {
+        let hooks = catalog.relation_hooks(relation.oid);
+        let copied = hooks.filter(|it| !matches!(it.event, HookEvent::Trigger | HookEvent::Policy));
+        let built_ins = catalog.implicit_code().built_in_calls.get(&relation.oid);
+        for oid in copied.map(|hook| &hook.function).chain(built_ins.into_iter().flatten()) {
+            if let Some(function) = catalog.function_by_oid(*oid) {
                 functions.insert(format!("{}.{}", function.schema, function.name));
             }
         }

@@ -21,3 +21,4 @@ mod trigger_assignments;
 pub(crate) mod trigger_events;
 mod trigger_reads;
 pub(crate) mod trigger_writes;
+mod uncounted_ddl;

@@ -18,6 +18,7 @@ use crate::names::scope::relation_and_descendants;
 use crate::names::search_path::NameContext;
 use crate::routines::trigger_events::WriteEvents;
 use crate::routines::trigger_reads::CodeIndex;
+use crate::routines::uncounted_ddl::{may_remove_rows_by_ddl, routines_named_in};
 use crate::routines::{audit_triggers, body_tokens, plpgsql};
 use crate::syntax_tree::{limits, parse};
 
@@ -29,7 +30,7 @@ const BODIES_MAX: usize = 64;
 struct TriggerEffects {
     /// The written columns, by relation oid.
     writes: BTreeMap<u32, BTreeSet<String>>,
-    /// True if a trigger may truncate a table, write to a foreign table, or update or delete rows as late as the commit.
+    /// True if a trigger may truncate or drop a table, write to a foreign table, or update or delete rows as late as the commit.
     is_unmeasurable: bool,
 }
 
@@ -299,6 +300,7 @@ fn collect_effects<'c>(
         // changes, unless it is deferrable and so can run as late as the commit.
         body_count += 1;
         let body = catalog.function_body(function.oid).and_then(|body| body.body.as_deref());
+        effects.is_unmeasurable |= body.is_some_and(|text| may_remove_rows_by_ddl(text, catalog));
         let depth = body.and_then(|text| limits::check_and_estimate_depth(text).ok());
         let (text, depth) = match (body, depth) {
             (Some(text), Some(depth)) if body_count <= BODIES_MAX => (text, depth),
@@ -338,6 +340,12 @@ fn add_body_effects<'c>(
     if let Some(facts) = &facts {
         let callees = facts.functions.iter().flat_map(|name| user_functions_named(catalog, name));
         pending_calls.extend(callees.map(|function| CodeCall { function, ..call }));
+    }
+
+    // The facts do not name a procedure, and a body without facts can call anything that it names.
+    if facts.as_ref().is_none_or(|facts| facts.kinds.contains(&StatementKind::Call)) {
+        let callees = routines_named_in(text, catalog);
+        pending_calls.extend(callees.into_iter().map(|function| CodeCall { function, ..call }));
     }
 
     // Without facts, the writes are guessed from the words of the body. Each write can run further

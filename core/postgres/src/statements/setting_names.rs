@@ -57,13 +57,14 @@ pub(super) fn is_known_setting(name: &str) -> bool {
     }
 }
 
-/// Returns true if `name` belongs to one of the database's extensions, and is not on the allow-list.
+/// Returns true if `name` belongs to an installed extension or a loaded module, and is not on the allow-list.
 #[must_use]
 pub fn has_installed_extension_prefix(name: &str, catalog: &Catalog) -> bool {
     let Some((prefix, _)) = name.split_once('.') else { return false };
-    let functions = catalog.implicit_code().functions.iter();
-    let mut extensions = functions.filter_map(|function| function.extension.as_deref());
+    let code = catalog.implicit_code();
+    let extensions = code.functions.iter().filter_map(|function| function.extension.as_deref());
+    let extension_prefixes = extensions.map(|extension| extension.trim_start_matches("pg_"));
+    let mut prefixes = extension_prefixes.chain(code.module_prefixes.iter().map(String::as_str));
 
-    !is_listed(ALLOWED_SETTINGS, name)
-        && extensions.any(|extension| extension.trim_start_matches("pg_") == prefix)
+    !is_listed(ALLOWED_SETTINGS, name) && prefixes.any(|reserved| reserved == prefix)
 }

@@ -155,20 +155,12 @@ impl FactCollector {
         listed_rows: Option<usize>,
         resolver: &NameResolver<'_>,
     ) {
-        // ORMs insert in bulk with `unnest` of arrays, whose length is not known here. A constraint
-        // error gives only one answer however long they are, so such an INSERT counts as the
-        // longest VALUES list that is accepted as bounded.
-        let is_from_arrays = match insert.select_stmt.as_deref().map(|source| &source.node) {
-            Some(Some(NodeEnum::SelectStmt(select))) => {
-                resolver.is_unnest_of_consts_or_params(select)
-            }
-            _ => false,
+        // ORMs insert in bulk with `unnest` of arrays. Those count like a VALUES list of their length.
+        let array_rows = match insert.select_stmt.as_deref().map(|source| &source.node) {
+            Some(Some(NodeEnum::SelectStmt(select))) => resolver.unnest_row_count(select),
+            _ => None,
         };
-        let charged_rows = match listed_rows {
-            Some(rows) => u32::try_from(rows).ok(),
-            None if is_from_arrays => u32::try_from(BOUNDED_WRITE_ROWS_MAX).ok(),
-            None => None,
-        };
+        let charged_rows = listed_rows.or(array_rows).and_then(|rows| u32::try_from(rows).ok());
 
         self.proposed.rows = match (self.proposed.rows, charged_rows) {
             (Some(total), Some(rows)) => Some(total.saturating_add(rows)),
@@ -178,19 +170,22 @@ impl FactCollector {
 }
 
 impl NameResolver<'_> {
-    /// Returns true if the rows come from `unnest` of constants or parameters, one row per array
-    /// element.
-    fn is_unnest_of_consts_or_params(&self, select: &pb::SelectStmt) -> bool {
-        let [only_item] = select.from_clause.as_slice() else { return false };
-        let Some(NodeEnum::RangeFunction(range)) = &only_item.node else { return false };
-        if !range.functions.iter().all(is_constant_unnest) {
-            return false;
+    /// Returns the highest number of rows that `unnest` of constant arrays gives. Returns `None` if there can be too
+    /// many, or if the rows come from anything else.
+    fn unnest_row_count(&self, select: &pb::SelectStmt) -> Option<usize> {
+        let [only_item] = select.from_clause.as_slice() else { return None };
+        let Some(NodeEnum::RangeFunction(range)) = &only_item.node else { return None };
+        let mut rows = 1;
+        for function in &range.functions {
+            for array in unnest_arguments(function)? {
+                rows = rows.max(array_length_bound(array)?);
+            }
         }
 
         // An output that returns a set would multiply the rows.
         for output in &select.target_list {
-            let Some(NodeEnum::ResTarget(output)) = &output.node else { return false };
-            let Some(value) = output.val.as_deref() else { return false };
+            let Some(NodeEnum::ResTarget(output)) = &output.node else { return None };
+            let value = output.val.as_deref()?;
             if matches!(value.node, Some(NodeEnum::ColumnRef(_))) {
                 continue;
             }
@@ -199,10 +194,10 @@ impl NameResolver<'_> {
                 SetReturningFinder { catalog: self.catalog, columns: None, may_return_set: false };
             finder.node(&mut value.clone());
             if finder.may_return_set {
-                return false;
+                return None;
             }
         }
-        true
+        (rows <= BOUNDED_WRITE_ROWS_MAX).then_some(rows)
     }
 
     /// Returns the number of rows in a VALUES list. Returns `None` if there are too many, or if a
@@ -398,15 +393,38 @@ fn conjuncts(condition: &Node) -> Vec<&Node> {
     parts
 }
 
-/// Returns true if a function in FROM is `unnest` of constants or parameters.
-fn is_constant_unnest(function: &Node) -> bool {
+/// Returns the arguments of a function in FROM, if it is `unnest`.
+fn unnest_arguments(function: &Node) -> Option<&[Node]> {
     let call = match &function.node {
-        Some(NodeEnum::List(list)) => list.items.first(),
-        _ => Some(function),
+        Some(NodeEnum::List(list)) => list.items.first()?,
+        _ => function,
     };
-    let Some(NodeEnum::FuncCall(call)) = call.and_then(|call| call.node.as_ref()) else {
-        return false;
-    };
+    let Some(NodeEnum::FuncCall(call)) = &call.node else { return None };
     let is_unnest = parse::strings(&call.funcname).last().is_some_and(|name| name == "unnest");
-    is_unnest && call.args.iter().all(is_const_or_param)
+    is_unnest.then_some(call.args.as_slice())
+}
+
+/// Returns the most elements that a constant such as `'{a,b}'::text[]` can have. The length of a parameter is unknown.
+fn array_length_bound(array: &Node) -> Option<usize> {
+    // Without this one cast, the constant could become something else that `unnest` takes, such as a `tsvector`.
+    let Some(NodeEnum::TypeCast(cast)) = &array.node else { return None };
+    if cast.type_name.as_ref()?.array_bounds.is_empty() {
+        return None;
+    }
+    let Some(NodeEnum::AConst(constant)) = &cast.arg.as_deref()?.node else { return None };
+    let Some(pb::a_const::Val::Sval(text)) = &constant.val else { return None };
+
+    // A comma separates the elements, or a semicolon for the type `box`.
+    let mut length = 1;
+    let mut is_quoted = false;
+    let mut characters = text.sval.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => _ = characters.next(),
+            '"' => is_quoted = !is_quoted,
+            ',' | ';' if !is_quoted => length += 1,
+            _ => {}
+        }
+    }
+    Some(length)
 }

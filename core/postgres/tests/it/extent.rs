@@ -194,8 +194,12 @@ fn an_insert_probes_one_value_per_listed_row() {
         );
     }
     assert_eq!(tried("INSERT INTO orders (id) SELECT generate_series(1, 1000)"), None);
-    let arrays = "unnest($1::bigint[], '{a,b}'::text[]) AS t(i, n)";
-    assert_eq!(tried(&format!("INSERT INTO orders (id, note) SELECT * FROM {arrays}")), Some(100));
+    let arrays = r#"unnest('{1,2}'::bigint[], '{a,"b,\",",c}'::text[]) AS t(i, n)"#;
+    assert_eq!(tried(&format!("INSERT INTO orders (id, note) SELECT * FROM {arrays}")), Some(3));
+    let long = format!("'{{{}0}}'::bigint[]", "0,".repeat(100));
+    for array in ["$1::bigint[]", "'a b c'::tsvector", &long] {
+        assert_eq!(tried(&format!("INSERT INTO orders (id) SELECT 1 FROM unnest({array})")), None);
+    }
     let more = format!("INSERT INTO orders (id) SELECT i + generate_series(1, 9) FROM {arrays}");
     assert_eq!(tried(&more), None);
     // Whether a value is there is told of each row. Which row has it is told where that is changed.

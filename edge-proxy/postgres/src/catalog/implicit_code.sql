@@ -207,6 +207,28 @@
             UNION ALL SELECT p.polwithcheck FROM pg_catalog.pg_policy AS p
           ) AS s))
       ORDER BY 1),
+    'built_in_calls', ARRAY(
+      SELECT pg_catalog.json_build_array(c.relation::pg_catalog.int8, pg_catalog.array_agg(DISTINCT f.oid::pg_catalog.int8))
+      FROM (
+        -- Format 0 is a call that the author wrote, as opposed to a cast.
+        SELECT s.relation, (pg_catalog.regexp_matches(s.expression::pg_catalog.text,
+          ':funcid ([0-9]{1,5}) [^{]*:funcformat 0 ', 'g'))[1]::pg_catalog.oid AS function
+        FROM (
+          SELECT x.adrelid AS relation, x.adbin AS expression FROM pg_catalog.pg_attrdef AS x
+          UNION ALL SELECT k.conrelid, k.conbin FROM pg_catalog.pg_constraint AS k
+        ) AS s
+      ) AS c
+      JOIN pg_catalog.pg_proc AS f ON f.oid OPERATOR(pg_catalog.=) c.function
+      WHERE f.oid OPERATOR(pg_catalog.<) 16384::pg_catalog.oid
+        AND f.provolatile OPERATOR(pg_catalog.<>) 'i'::pg_catalog."char"
+        AND f.proname OPERATOR(pg_catalog.<>) 'nextval'::pg_catalog.name
+      GROUP BY c.relation),
+    -- This lists no setting that a client has made up.
+    'module_prefixes', ARRAY(
+      SELECT DISTINCT pg_catalog.lower(pg_catalog.split_part(s.name, '.', 1))
+      FROM pg_catalog.pg_show_all_settings() AS s
+      WHERE s.name OPERATOR(pg_catalog.~~) '%.%'::pg_catalog.text
+      ORDER BY 1),
     'triggers', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
           t.tgrelid::pg_catalog.int8, t.tgfoid::pg_catalog.int8,

@@ -223,7 +223,8 @@ mod tests {
         let rows = r#"{"server_version_num":150018,"functions":[],"created_oids":[],"has_fixed_snapshot":false,
             "relations":[[16410,"public","mails","v","dana",[[1,"id","integer","N",false,false]],"TEXT",[],false,false,0]],
             "implicit_code":{"operators":[],"casts":[],"domains":[],"hooks":[],"dependencies":[],"keys":[],
-              "type_names":[],"volatile_built_ins":[],"triggers":[],"ordering_indexes":[],"compared_columns":[],
+              "type_names":[],"volatile_built_ins":[],"built_in_calls":[],"module_prefixes":[],
+              "triggers":[],"ordering_indexes":[],"compared_columns":[],
               "functions":[[16420,"TEXT",true,[],"TEXT",[],null,[],false,false],[16421,"(",false,[],null,[],null,[],false,false]],
               "versions":{"functions":[],"relations":[],
                 "definitions":[["view",16410,"VERSION"],["function",16420,"VERSION"]]}}}"#;

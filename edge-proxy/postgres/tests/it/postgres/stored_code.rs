@@ -24,6 +24,9 @@ CREATE POLICY own_rows ON tenants USING (id IN (SELECT id FROM members));
 CREATE OPERATOR @@@ (RIGHTARG = int, FUNCTION = title);
 CREATE DOMAIN titled AS int CHECK (title(VALUE) <> '');
 CREATE TABLE labels (id int, what text DEFAULT title(1));
+CREATE TABLE sets (what text DEFAULT lower(set_config('a.b', 'c', false)));
+CREATE TABLE queries (what text CHECK (query_to_xml(what, true, true, '') IS NOT NULL));
+CREATE TABLE stamped (id uuid DEFAULT gen_random_uuid(), at timestamp DEFAULT now(), day timestamptz DEFAULT current_date);
 CREATE VIEW settings AS SELECT current_setting('search_path') AS path;
 CREATE SERVER elsewhere FOREIGN DATA WRAPPER postgres_fdw;
 CREATE FOREIGN TABLE far (id int, title text OPTIONS (column_name 'title')) SERVER elsewhere;
@@ -106,6 +109,8 @@ const INDIRECT: &[&str] = &[
     "CREATE VIEW v AS SELECT c.label FROM customers c",
     "SELECT * FROM settings; CREATE VIEW v AS SELECT * FROM settings",
     "CREATE TEMP TABLE a (LIKE labels INCLUDING DEFAULTS)",
+    "CREATE TEMP TABLE a (LIKE sets INCLUDING DEFAULTS)",
+    "CREATE TABLE a (LIKE queries INCLUDING CONSTRAINTS)",
     "CREATE TABLE a () INHERITS (labels)",
     "CREATE TABLE own.customers (id int DEFAULT nextval('public.customers_id_seq'))",
     "ALTER TABLE customers ALTER id SET DEFAULT nextval('customers_id_seq') + nextval('invoices')",
@@ -133,6 +138,7 @@ const ORDINARY: &[&str] = &[
     "CREATE TEMP TABLE result AS SELECT title(1), current_setting('search_path')",
     "CREATE TEMP TABLE t (LIKE labels)",
     "CREATE TEMP TABLE a (LIKE customers INCLUDING ALL)",
+    "CREATE TEMP TABLE a (LIKE stamped INCLUDING ALL)",
     "CREATE TABLE IF NOT EXISTS products (id int)",
     "CREATE INDEX ON products (lower(title))",
     "CREATE VIEW v AS SELECT name, count(*), rank() OVER (ORDER BY name) FROM customers WHERE email = 'a' GROUP BY 1",
