@@ -1,8 +1,8 @@
-"""Free text is screened whatever name a derived table, a view or a temporary table gives it."""
+"""Free text is screened whatever name a derived table, a view or a temporary table gives it, and if a function returns it."""
 
 import pytest
 
-from mysql.servers import connect, direct
+from mysql.servers import apply_policy, connect, direct
 from testkit.dev import until
 
 pytestmark = pytest.mark.timeout(600)
@@ -20,6 +20,12 @@ SCHEMA = [
     f"UPDATE tickets SET title = 'Ask {PRIVATE} first' WHERE id = 500",
     "CREATE VIEW swapped AS SELECT id, title AS inbox, inbox AS title FROM tickets, desks",
     "CREATE VIEW unchanged AS SELECT id, title, inbox FROM tickets, desks",
+    "CREATE FUNCTION title_of(n int) RETURNS text READS SQL DATA RETURN (SELECT title FROM tickets WHERE id = n)",
+    "CREATE FUNCTION nested_title() RETURNS text READS SQL DATA RETURN title_of(500)",
+    "CREATE FUNCTION keep_title() RETURNS int READS SQL DATA BEGIN SET @kept = title_of(500); RETURN 1; END",
+    "CREATE FUNCTION kept_title() RETURNS text NO SQL RETURN @kept",
+    "CREATE FUNCTION first_inbox() RETURNS text READS SQL DATA RETURN (SELECT min(inbox) FROM desks)",
+    "CREATE VIEW titled AS SELECT title_of(500) AS title",
 ]
 
 
@@ -55,3 +61,27 @@ def test_a_harmless_column_stays_exempt_in_a_view_and_in_a_derived_table(dev):
         for source in "unchanged", "(SELECT t.*, inbox FROM tickets t, desks) d":
             [(_, title, inbox)] = dana.rows(f"SELECT * FROM {source} WHERE id = 500")
             assert inbox == PUBLIC and "Ask" in title and PRIVATE not in title, source
+
+
+def test_free_text_that_a_permitted_function_returns_is_screened(dev):
+    apply_policy(dev, '@id("test.calls") permit (principal, action == Action::"Call", resource);')
+    cases = [
+        ["SELECT title_of(500)"],
+        ["SELECT app.nested_title()"],
+        ["SELECT * FROM titled"],
+        ["SELECT d.inbox FROM (SELECT title_of(500) AS inbox FROM desks WHERE inbox <> '' LIMIT 1) d"],
+        ["SELECT keep_title()", "SELECT @kept"],
+        ["SET @kept = (SELECT title FROM tickets WHERE id = 500)", "SELECT kept_title()"],
+    ]
+    for *earlier, query in cases:
+        for who, sees_address in ("ADMIN", True), ("DEVELOPER", False):
+            with connect(dev, who) as session:
+                for statement in earlier:
+                    session.rows(statement)
+                for reply in session.query(query), session.binary(query):
+                    rows = str(reply.ok().rows)
+                    assert "Ask" in rows and (PRIVATE in rows) == sees_address, (who, query)
+
+    with connect(dev) as dana:
+        assert dana.value("SELECT first_inbox()") == PUBLIC
+    apply_policy(dev, "")

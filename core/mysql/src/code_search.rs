@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::ColumnMasks;
+use writ_model::{ColumnMasks, ColumnRef, RelationUse, StatementFacts};
 
-use crate::analyzer::system_schema;
+use crate::analyzer::{merge_use, relation_use, system_schema};
 use crate::catalog::{MysqlCatalog, MysqlRoutine, MysqlTable, RoutineKind};
 use crate::column_uses::{columns_named, is_wildcard, possible_column};
 use crate::syntax::lexer::{TokenKind, Tokens, tokenize};
@@ -48,6 +48,50 @@ pub(crate) struct CodeSearch<'a> {
     token_count: usize,
 }
 
+/// The data that the stored functions of a statement can return.
+#[derive(Debug, Default)]
+pub struct FunctionSources {
+    /// The columns that their bodies may read.
+    pub reads: BTreeSet<RelationUse>,
+    /// The results of the functions that may read more. Each is named like a column, so that policy can be asked about it.
+    pub unknown_results: Vec<ColumnRef>,
+}
+
+impl FunctionSources {
+    /// Searches the stored functions that a statement calls, also through views.
+    #[must_use]
+    pub fn of_statement(facts: &StatementFacts, catalog: &MysqlCatalog) -> Self {
+        let mut sources = Self::default();
+        for qualified in &facts.functions {
+            // The name of a schema or a function can have a dot too.
+            for (dot, _) in qualified.match_indices('.') {
+                let schema = qualified.get(..dot).unwrap_or_default();
+                let name = qualified.get(dot + 1..).unwrap_or_default();
+                if catalog.may_have_function(schema, name) {
+                    sources.add_function(schema, name, catalog);
+                }
+            }
+        }
+        sources
+    }
+
+    fn add_function(&mut self, schema: &str, name: &str, catalog: &MysqlCatalog) {
+        let function = catalog.routine(schema, name, RoutineKind::Function);
+        let search = CodeSearch::of_routine(function, catalog);
+
+        for read in search.reads {
+            merge_use(&mut self.reads, relation_use(read.table, read.columns));
+        }
+        if search.gap.is_some() {
+            self.unknown_results.push(ColumnRef {
+                schema: schema.to_owned(),
+                relation: name.to_owned(),
+                column: "result".to_owned(),
+            });
+        }
+    }
+}
+
 /// The tokens between two semicolons of a body.
 struct BodyStatement<'r> {
     tokens: Tokens,
@@ -56,13 +100,10 @@ struct BodyStatement<'r> {
 }
 
 impl<'a> CodeSearch<'a> {
-    /// Searches a procedure, which is `None` if the catalog lacks it. The triggers that it fires are not searched.
-    pub(crate) fn of_procedure(
-        procedure: Option<&'a MysqlRoutine>,
-        catalog: &'a MysqlCatalog,
-    ) -> Self {
+    /// Searches a procedure or a function, which is `None` if the catalog lacks it. The triggers that it fires are not searched.
+    pub(crate) fn of_routine(routine: Option<&'a MysqlRoutine>, catalog: &'a MysqlCatalog) -> Self {
         let mut search = Self::default();
-        search.add_routine(procedure, true);
+        search.add_routine(routine, true);
         search.search_pending(catalog);
         search
     }

@@ -28,6 +28,7 @@ use writ_model::{ColumnMasks, ColumnRef, Denial, OpaqueReason, StatementFacts};
 use crate::analyzer::StatementAnalyzer;
 pub use crate::analyzer::may_read_server_activity;
 use crate::catalog::{MysqlCatalog, MysqlTable};
+pub use crate::code_search::FunctionSources;
 pub use crate::column_flows::ColumnFlows;
 use crate::masking::Edit;
 pub use crate::masking::{

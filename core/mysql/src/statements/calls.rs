@@ -33,7 +33,7 @@ impl StatementAnalyzer<'_> {
         ));
 
         // Screening and the audit log need the reads. As with those of a view, no rule has to permit them.
-        let search = CodeSearch::of_procedure(routine, self.catalog);
+        let search = CodeSearch::of_routine(routine, self.catalog);
         for CodeRead { table, columns, .. } in &search.reads {
             let used = relation_use(table, columns.clone());
             merge_use(&mut self.facts.reads, RelationUse { through_view: true, ..used });

@@ -19,9 +19,11 @@ use writ_enforcement::screening::{
 use writ_enforcement::{EngineDecision, RecordedKeys, StatementDecision, TouchedColumn};
 use writ_model::approval::impact::{WriteCause, WrittenTable};
 use writ_model::facts::harmless_keys::HarmlessKeys;
-use writ_model::{Column, ColumnRef, Decision, Relation, RelationUse, StatementKind};
+use writ_model::{
+    Column, ColumnRef, Decision, Relation, RelationUse, StatementFacts, StatementKind,
+};
 use writ_mysql::decision::{MysqlOutcome, MysqlRequest, result_positions_of};
-use writ_mysql::{SessionEffects, StatementAnalysis};
+use writ_mysql::{FunctionSources, SessionEffects, StatementAnalysis};
 use writ_policy::session::PolicyContext;
 
 use crate::disclosure::plan_disclosures;
@@ -138,6 +140,33 @@ pub(super) fn screening_of(
         return None;
     }
     screening.sources = screened_columns;
+    Some(screening)
+}
+
+/// Determines the screening of a statement's results, which include what its stored functions return.
+pub(super) fn screening_of_results(
+    facts: &StatementFacts,
+    request: &MysqlRequest<'_>,
+    detect: &dyn ValueDetector,
+) -> Option<ScreenedColumns> {
+    let of_statement = screening_of(&facts.reads, request, detect);
+
+    let functions = FunctionSources::of_statement(facts, &request.database.catalog);
+    let of_functions = screening_of(&functions.reads, request, detect);
+    let mut masked_tags = of_functions.map(|it| it.masked_tags).unwrap_or_default();
+    if !functions.unknown_results.is_empty() {
+        let PolicyContext { policies, subject, context, .. } = request.policy;
+        let results = &functions.unknown_results;
+        masked_tags.extend(masked_detector_tags(policies, &subject, context, results, detect));
+    }
+    if masked_tags.is_empty() {
+        return of_statement;
+    }
+
+    // A derived table can give a function's result the name of an exempt column.
+    let mut screening = of_statement.unwrap_or_default();
+    screening.masked_tags.extend(masked_tags);
+    screening.exempt.clear();
     Some(screening)
 }
 
@@ -258,9 +287,7 @@ fn is_verbatim(text: &[u8]) -> bool {
 }
 
 /// Returns the facts with the tables to which triggers add rows.
-fn facts_to_record(
-    analysis: &StatementAnalysis,
-) -> std::borrow::Cow<'_, writ_model::StatementFacts> {
+fn facts_to_record(analysis: &StatementAnalysis) -> std::borrow::Cow<'_, StatementFacts> {
     let mut facts = std::borrow::Cow::Borrowed(&analysis.facts);
     for inserted in &analysis.trigger_inserts {
         if facts.writes.iter().all(|it| it.oid != inserted.oid) {
@@ -271,7 +298,7 @@ fn facts_to_record(
 }
 
 /// An account statement has its password after IDENTIFIED BY, or as a hash.
-fn may_have_password(facts: &writ_model::StatementFacts) -> bool {
+fn may_have_password(facts: &StatementFacts) -> bool {
     [StatementKind::Role, StatementKind::Grant].iter().any(|it| facts.kinds.contains(it))
 }
 
@@ -280,7 +307,7 @@ fn has_literal_with_mask(analysis: &StatementAnalysis, masks: &BTreeSet<String>)
 }
 
 /// Returns true if the server reports the rows that a statement changes. It reports none for a function.
-fn has_row_count(facts: &writ_model::StatementFacts) -> bool {
+fn has_row_count(facts: &StatementFacts) -> bool {
     facts.changes_rows() && !facts.kinds.contains(&StatementKind::Explain)
 }
 

@@ -34,7 +34,7 @@ use writ_mysql::{NameScope, StatementAnalysis};
 use writ_policy::RequestContext;
 use writ_policy::session::PolicyContext;
 
-use self::decision::{FactDetails, MysqlDecision, screening_of};
+use self::decision::{FactDetails, MysqlDecision, screening_of, screening_of_results};
 use self::state::{MysqlDatabaseState, MysqlStateSource};
 
 /// The size of a session's cache of decisions, in bytes.
@@ -350,7 +350,7 @@ impl MysqlGate {
         // statement overwrites a screened column, it might store that altered text over the real
         // text, so the session must know.
         let detector = self.source().value_detector();
-        let screening = screening_of(&facts.reads, request, detector);
+        let screening = screening_of_results(facts, request, detector);
         let overwrites_rows = facts.rows.upserts || facts.kinds.contains(&StatementKind::Update);
         let replaces_screened =
             overwrites_rows && screening_of(&facts.writes, request, detector).is_some();

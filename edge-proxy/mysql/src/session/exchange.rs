@@ -11,7 +11,7 @@ use writ_enforcement::{
     AuthorizationError, DiagnosticMessage, EndReason, EngineDecision, Permit, PreparePermit,
 };
 use writ_model::facts::{SessionEffect, ValueRetention};
-use writ_model::{ColumnRef, DurationMs, StatementKind, sqlstate};
+use writ_model::{ColumnRef, DurationMs, OpaqueReason, StatementKind, sqlstate};
 use writ_mysql::catalog::MysqlCatalog;
 
 use super::own_statements::restore_row_count;
@@ -155,8 +155,14 @@ impl ServerSideState {
         if let Some(rules) = &screening {
             self.screened_tags.extend(&rules.masked_tags);
         }
-        let reads_session_state =
-            decision.session.uses_variables || decision.session.reads_earlier_values;
+
+        // A routine can read the session's variables and temporary tables too.
+        let calls_routine = decision.facts.opaque.iter().any(|reason| {
+            matches!(reason, OpaqueReason::UntrustedFunction(_) | OpaqueReason::UnverifiedCall(_))
+        });
+        let reads_session_state = decision.session.uses_variables
+            || decision.session.reads_earlier_values
+            || calls_routine;
         if reads_session_state && !self.screened_tags.is_empty() {
             let rules = screening.get_or_insert_with(ScreenedColumns::default);
             rules.masked_tags.clone_from(&self.screened_tags);
