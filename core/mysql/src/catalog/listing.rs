@@ -15,6 +15,8 @@ pub struct CatalogListing {
     pub server: TextRow,
     /// The rows of [`super::catalog_queries`].
     pub definitions: CatalogRows,
+    /// The schemas on which the main login lacks `TRIGGER`, so that `definitions` may lack their triggers.
+    pub schemas_with_hidden_triggers: Vec<String>,
 }
 
 impl CatalogListing {

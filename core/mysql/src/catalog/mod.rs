@@ -220,6 +220,8 @@ pub struct MysqlCatalog {
     routines: BTreeMap<(String, String, RoutineKind), MysqlRoutine>,
     /// The triggers whose code is known, by `schema.name`. Each has the columns whose values it can leave in its session.
     traced_triggers: HashMap<String, Vec<ColumnRef>>,
+    /// See [`CatalogListing::schemas_with_hidden_triggers`].
+    pub(crate) schemas_with_hidden_triggers: Vec<String>,
     last_oid: u32,
 }
 

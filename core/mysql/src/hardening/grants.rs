@@ -16,6 +16,8 @@ const WRITE_PRIVILEGES: [&str; 4] = ["INSERT", "UPDATE", "DELETE", "CREATE TEMPO
 /// Those of them that an account gets on each table, and not on a schema. If it had `UPDATE` on the schema, MariaDB would
 /// demand `SELECT` on the schema too, even to change a temporary table.
 const ROW_PRIVILEGES: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
+/// The privileges that make a schema one of the main login's own.
+const DATA_PRIVILEGES: [&str; 4] = ["SELECT", "INSERT", "UPDATE", "DELETE"];
 /// The privileges that an account has on a schema that it owns. Filling or renaming a new table needs `INSERT`.
 const OWNER_PRIVILEGES: [&str; 7] =
     ["CREATE", "ALTER", "DROP", "INDEX", "CREATE VIEW", "INSERT", "CREATE TEMPORARY TABLES"];
@@ -391,20 +393,44 @@ impl<'a> AccountGrants<'a> {
         self.lines.iter().any(|it| it.object == Some("*.*") && it.has("CREATE USER"))
     }
 
+    /// Returns the schemas whose rows the account can use, and on which it lacks `privilege`.
+    fn schemas_lacking<'s>(&self, privilege: &str, schemas: &'s ServerSchemas) -> Vec<&'s String> {
+        let is_used = |schema: &str| {
+            let table_prefix = format!("{}.", quote_name(schema));
+            self.lines.iter().any(|line| {
+                let object = line.object.unwrap_or_default();
+                (object.starts_with(&table_prefix) || schemas.is_covered_by(schema, object))
+                    && !line.privileges_among(&DATA_PRIVILEGES).is_empty()
+            })
+        };
+
+        let used = schemas.names.iter().filter(|schema| is_used(schema));
+        used.filter(|schema| !self.has_on_schema(privilege, schema, schemas)).collect()
+    }
+
+    /// Returns the schemas whose triggers the server may hide from the account.
+    #[must_use]
+    pub fn schemas_with_hidden_triggers(&self, schemas: &ServerSchemas) -> Vec<String> {
+        self.schemas_lacking("TRIGGER", schemas).into_iter().cloned().collect()
+    }
+
     /// Returns the problems of the main login.
     #[must_use]
-    pub fn main_login_problems(&self) -> Vec<RoleProblem> {
+    pub fn main_login_problems(&self, schemas: &ServerSchemas) -> Vec<RoleProblem> {
         let of_server =
             self.lines.iter().filter(|it| it.object == Some("*.*")).flat_map(|it| &it.privileges);
         let dangerous: BTreeSet<&str> =
             of_server.copied().filter(|it| DANGEROUS_PRIVILEGES.contains(it)).collect();
         let excess = dangerous.into_iter().map(|it| self.problem("*.*", format!("has {it}")));
-        let missing = CATALOG_PRIVILEGES
-            .into_iter()
-            .filter(|privilege| !self.lines.iter().any(|it| it.has(privilege)));
-        excess
-            .chain(missing.map(|it| self.problem("its databases", format!("lacks {it}"))))
-            .collect()
+
+        let mut problems: Vec<RoleProblem> = excess.collect();
+        for privilege in CATALOG_PRIVILEGES {
+            for schema in self.schemas_lacking(privilege, schemas) {
+                let object = format!("{}.*", quote_name(schema));
+                problems.push(self.problem(&object, format!("lacks {privilege}")));
+            }
+        }
+        problems
     }
 }
 

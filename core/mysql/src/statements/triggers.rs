@@ -41,6 +41,9 @@ impl<'a> TriggerEffects<'a> {
         kinds: &ChangeKinds,
         catalog: &'a MysqlCatalog,
     ) {
+        // A trigger that the catalog lacks can write anything.
+        self.may_outlast_rollback |= catalog.schemas_with_hidden_triggers.contains(&table.schema);
+
         for [name, event, body] in &table.triggers {
             let is_fired = kinds.iter().any(|kind| kind.as_str().eq_ignore_ascii_case(event));
             // Each trigger is examined once, which also ends a cycle of triggers.

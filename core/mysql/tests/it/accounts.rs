@@ -119,3 +119,22 @@ fn only_the_listed_privileges_on_a_users_database_are_accepted() {
         assert_eq!(excess(LoginKind::Writer, line), [problem]);
     }
 }
+
+#[test]
+fn each_database_on_which_the_main_login_lacks_a_privilege_is_named() {
+    let names = ["billing", "foreign", "logs", "shop"].map(str::to_owned).to_vec();
+    let schemas = ServerSchemas { names, has_partial_revokes: false };
+    let grants = rows(&[
+        "GRANT PROCESS ON *.* TO `main`@`%`",
+        OWNER,
+        "GRANT SELECT, UPDATE, SHOW VIEW ON `bill%`.* TO `main`@`%`",
+        "GRANT INSERT ON `logs`.`events` TO `main`@`%`",
+    ]);
+
+    let problems = AccountGrants::new("main", &grants).main_login_problems(&schemas);
+    let described =
+        Vec::from_iter(problems.iter().map(|it| format!("{} {}", it.object, it.description)));
+    let expected =
+        ["`billing`.* lacks TRIGGER", "`logs`.* lacks TRIGGER", "`logs`.* lacks SHOW VIEW"];
+    assert_eq!(described, expected);
+}

@@ -16,6 +16,7 @@ fn analyze_with_code(sql: &str, triggers: &str, routines: &str) -> StatementAnal
     let listing = CatalogListing {
         server: vec!["10.11.6-MariaDB".to_owned(), "0".to_owned()],
         definitions: [tables, columns, "", "", "", "", "", triggers, "", routines, ""].map(rows),
+        schemas_with_hidden_triggers: Vec::new(),
     };
     let catalog = build_catalog(&listing, &[], None).expect("a catalog");
 

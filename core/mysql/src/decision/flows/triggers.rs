@@ -21,6 +21,8 @@ pub fn build_catalog(
 ) -> Option<MysqlCatalog> {
     let mut catalog =
         MysqlCatalog::from_rows(&listing.server, &listing.definitions, estimates, before)?;
+    catalog.schemas_with_hidden_triggers.clone_from(&listing.schemas_with_hidden_triggers);
+
     let copies = trace_triggers(&catalog);
     catalog.add_trigger_copies(copies);
     Some(catalog)

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use writ_decision::successors::ObjectIds;
 use writ_edge_mysql::CatalogSnapshot;
+use writ_edge_mysql::accounts::{AccountGrants, GRANTS_QUERY, ServerSchemas};
 use writ_edge_mysql::gate::state::ServerDescription;
 use writ_model::Catalog;
 use writ_model::config::Database;
@@ -48,6 +49,9 @@ const SKIPPED_TABLE_WARNINGS: [&str; 2] = ["1205", "1684"];
 /// The errors with which `SHOW CREATE` refuses an account that lacks a privilege.
 const DENIED_ERRORS: [u16; 3] = [1142, 1227, 1345];
 
+/// Selects the databases of users that the current account can see.
+const SCHEMAS_QUERY: &str = "SELECT schema_name FROM information_schema.schemata \
+    WHERE schema_name NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') ORDER BY 1";
 /// Selects the maximum number of concurrent connections that the edge's account may have.
 const CONNECTION_LIMIT_QUERY: &str = "SELECT IF(@@max_user_connections > 0, LEAST(@@max_user_connections, @@max_connections), @@max_connections)";
 
@@ -101,6 +105,8 @@ struct MysqlCatalogSource {
     credentials: Arc<CredentialSources>,
     clock: Clock,
     connection: Option<MysqlConnection>,
+    /// The main login's grants when `connection` was opened.
+    grants: Vec<TextRow>,
     census: Option<LoginCensus>,
     /// The latest description, and its inputs.
     known: Option<(ServerDescription, Arc<CatalogInputs>)>,
@@ -130,6 +136,15 @@ async fn read_definitions(
     Ok(rows)
 }
 
+/// Reads the databases of users that the connection's account can see.
+async fn read_schemas(connection: &mut MysqlConnection) -> Result<ServerSchemas, MysqlReadError> {
+    let setting = connection.query("SHOW GLOBAL VARIABLES LIKE 'partial_revokes'").await?;
+    let has_partial_revokes = setting.iter().any(|row| row.last().is_some_and(|it| it == "ON"));
+
+    let names = connection.query(SCHEMAS_QUERY).await?.concat();
+    Ok(ServerSchemas { names, has_partial_revokes })
+}
+
 /// Reads all definitions on a connection from [`open_reader`]. `bodies` saves queries if it has been used before.
 pub(crate) async fn read_listing(
     connection: &mut MysqlConnection,
@@ -143,6 +158,11 @@ pub(crate) async fn read_listing(
     for (rows, sql) in listing.definitions.iter_mut().zip(catalog_queries(version)) {
         *rows = read_definitions(connection, &sql).await?;
     }
+
+    let grants = connection.query(GRANTS_QUERY).await?;
+    let schemas = read_schemas(connection).await?;
+    listing.schemas_with_hidden_triggers =
+        AccountGrants::new("", &grants).schemas_with_hidden_triggers(&schemas);
 
     for missing in bodies.missing_bodies(&listing) {
         match connection.query(&missing.query).await {
@@ -183,6 +203,7 @@ impl MysqlCatalogSource {
         let target = ConnectTarget::new(&self.database, &self.credentials);
         let mut connection =
             open_reader(target, &self.database.dbname, CATALOG_TIMEOUT_SECONDS).await?;
+        self.grants = connection.query(GRANTS_QUERY).await?;
         let limit = connection.query(CONNECTION_LIMIT_QUERY).await?;
         let limit =
             limit.first().and_then(|row| row.first()?.parse().ok()).ok_or(MysqlReadError::Shape)?;
@@ -190,9 +211,15 @@ impl MysqlCatalogSource {
         self.poll(connection).await
     }
 
-    /// Returns the connection of the last poll, unless new sessions would now go to another server.
+    /// Returns the connection of the last poll, unless new sessions would now go to another server, or have other
+    /// privileges. A connection keeps some of those that it started with.
     async fn take_current_connection(&mut self) -> Option<MysqlConnection> {
         let mut connection = self.connection.take()?;
+        if connection.query(GRANTS_QUERY).await.ok()? != self.grants {
+            connection.close().await;
+            return None;
+        }
+
         let servers = self.database.servers().unwrap_or_default();
         let Some(chosen) = self.credentials.chosen_servers.get(&servers) else {
             return Some(connection);
@@ -338,6 +365,7 @@ fn start_watching(
             credentials,
             clock,
             connection: None,
+            grants: Vec::new(),
             census: census.map(LoginCensus::new),
             known: None,
             bodies: ExactBodies::default(),

@@ -275,8 +275,8 @@ impl MysqlDatabase {
 
     fn check_main_login(&self, server: &AccountServer<'_>, report: &mut RoleReport) {
         let main_login = &self.database().username;
-        report.main_login_problems =
-            AccountGrants::new(main_login, &server.main.grants).main_login_problems();
+        report.main_login_problems = AccountGrants::new(main_login, &server.main.grants)
+            .main_login_problems(&server.main.schemas);
 
         if self.has_limited_roles() && !server.main.may_grant() {
             let description = "lacks GRANT OPTION, so a new or changed table fails under the limited accounts until `harden --apply`";

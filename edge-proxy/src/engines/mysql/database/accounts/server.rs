@@ -12,13 +12,12 @@ use writ_mysql::quote_name;
 
 use crate::database::role_setup::DatabaseLogin;
 use crate::engines::mysql::database::served::MysqlDatabase;
-use crate::engines::mysql::database::{CATALOG_TIMEOUT_SECONDS, MysqlReadError, open_reader};
+use crate::engines::mysql::database::{
+    CATALOG_TIMEOUT_SECONDS, MysqlReadError, open_reader, read_schemas,
+};
 use crate::engines::mysql::upstream::{MysqlConnection, MysqlQueryError};
 use crate::upstream::{ConnectError, ConnectTarget, read_password};
 
-/// Selects the databases of users that the current account can see.
-const SCHEMAS_QUERY: &str = "SELECT schema_name FROM information_schema.schemata \
-    WHERE schema_name NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') ORDER BY 1";
 /// Counts the other connections of the current account.
 const OTHER_CONNECTIONS_QUERY: &str = "SELECT COUNT(*) FROM information_schema.processlist \
     WHERE user = SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AND id <> CONNECTION_ID()";
@@ -38,7 +37,7 @@ pub(super) struct MainLoginAccess {
     account: String,
     /// The rows of [`GRANTS_QUERY`].
     pub(super) grants: Vec<TextRow>,
-    schemas: ServerSchemas,
+    pub(super) schemas: ServerSchemas,
 }
 
 impl MainLoginAccess {
@@ -50,16 +49,12 @@ impl MainLoginAccess {
         let mut connection = open_reader(target, "", CATALOG_TIMEOUT_SECONDS).await?;
         let current_user = connection.query("SELECT CURRENT_USER()").await?.concat().concat();
         let grants = connection.query(GRANTS_QUERY).await?;
-        let revokes_setting =
-            connection.query("SHOW GLOBAL VARIABLES LIKE 'partial_revokes'").await?;
-        let names = connection.query(SCHEMAS_QUERY).await?.concat();
+        let schemas = read_schemas(&mut connection).await?;
         connection.close().await;
 
         let (user, host) = current_user.rsplit_once('@').ok_or(MysqlReadError::Shape)?;
         let account = format!("{}@{}", quote_name(user), quote_name(host));
-        let has_partial_revokes =
-            revokes_setting.iter().any(|row| row.last().is_some_and(|value| value == "ON"));
-        Ok(Self { account, grants, schemas: ServerSchemas { names, has_partial_revokes } })
+        Ok(Self { account, grants, schemas })
     }
 
     /// Returns true if the main login can pass on all of its privileges.
