@@ -1,8 +1,12 @@
 """A view over masked columns gives the server's own rows, with masks in place of those columns and of what it computes from them."""
 
+import itertools
+import re
+
 import pytest
 
 from mysql.servers import apply_policy, connect, connect_directly_as, direct, turn_on_accounts
+from mysql.wire import Connection
 from testkit.dev import SSN, until
 
 pytestmark = pytest.mark.timeout(600)
@@ -113,6 +117,44 @@ def test_a_view_that_is_replaced_while_it_is_read_stays_masked(dev):
                 assert not SSN.search(str(reply))
                 return (MASK, str(number)) in reply.rows
             until("the new definition", has_new_definition, interval=0.05)
+
+
+def replace_harmless_view(dev, view):
+    """Returns a session that has read `view`, which has since been replaced with one over a masked column."""
+    direct(dev, f"CREATE VIEW {view} AS SELECT id, title AS code FROM tiers", f"CREATE VIEW over_{view} AS SELECT * FROM {view}")
+    dana = connect(dev)
+    until("the views", lambda: all(("1", "gold") in dana.query(f"SELECT * FROM {name}").rows for name in (view, f"over_{view}")), interval=0.05)
+    direct(dev, f"CREATE OR REPLACE VIEW {view} AS SELECT id, ssn AS code FROM members")
+    return dana
+
+
+def test_a_harmless_view_that_is_replaced_directly_shows_no_real_value(dev):
+    """The edge may read the new definition before the statement arrives, so each case is repeated until it has not."""
+    names = (f"swapped_{n}" for n in itertools.count())
+
+    def is_withheld(template, send):
+        query = template.format(next(names))
+        with replace_harmless_view(dev, re.search(r"swapped_\d+", query)[0]) as dana:
+            reply = send(dana, query)
+            assert not SSN.search(str(reply) + str(dana.query("SHOW WARNINGS")))
+            assert not SSN.search(str(send(dana, query)))
+            assert SSN.search(str(direct(dev, query, "SHOW WARNINGS")) + str(direct(dev, query))), "control"
+            return "was replaced" in str(reply.error)
+
+    for template in "SELECT * FROM {}", "SELECT * FROM over_{}", "SELECT * FROM {} LOCK IN SHARE MODE", "SELECT CAST(code AS SIGNED) FROM {}":
+        until(template, lambda: is_withheld(template, Connection.query))
+    until("a prepared statement", lambda: is_withheld("SELECT * FROM {}", Connection.binary))
+
+    def ends_session():
+        view = next(names)
+        dana = replace_harmless_view(dev, view)
+        if "was replaced" not in str(dana.query(f"SET @kept = (SELECT code FROM {view} WHERE id = 1)").error):
+            assert not SSN.search(str(dana.query("SELECT @kept")))
+            return False
+        with pytest.raises(OSError):
+            dana.query("SELECT @kept")
+        return True
+    until("a statement that keeps the value", ends_session)
 
 
 def test_under_a_partial_mask_a_view_computes_nothing_on_the_masked_text(dev):

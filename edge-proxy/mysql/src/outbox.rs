@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 use writ_enforcement::{AdmissionEvent, DiagnosticMessage, EndReason, Journal};
 use writ_model::Timestamp;
+use writ_mysql::catalog::ViewDefinition;
 use writ_mysql::{EdgeCall, KillStatement};
 
 use crate::settings::ReaderSettings;
@@ -19,8 +20,10 @@ pub enum MysqlEffect {
         /// True if the statement will then be refused.
         refused: bool,
     },
-    /// Read the catalog again, and then call `on_catalog_reloaded`.
+    /// Read the catalog again, and then call `on_catalog_checked`.
     ReloadCatalog,
+    /// Compare these definitions with the server's, and then call `on_catalog_checked`.
+    CheckViews(Vec<ViewDefinition>),
     /// The session has sent DDL, or has received its result if the value is false.
     RunningDdl(bool),
     /// Cancel the statement on the server, and then call `on_cancel_sent`.

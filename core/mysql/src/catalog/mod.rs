@@ -5,6 +5,7 @@ mod listing;
 mod load;
 mod routines;
 mod trigger_copies;
+mod view_definitions;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ pub use load::{
 };
 pub(crate) use routines::{MysqlRoutine, RoutineKind};
 pub(crate) use trigger_copies::TriggerCopies;
+pub use view_definitions::ViewDefinition;
 use writ_model::digest::{DigestBuilder, DigestInput};
 use writ_model::{Catalog, ColumnRef};
 

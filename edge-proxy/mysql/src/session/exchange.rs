@@ -15,6 +15,7 @@ use writ_model::{ColumnRef, DurationMs, OpaqueReason, StatementKind, sqlstate};
 use writ_mysql::catalog::MysqlCatalog;
 
 use super::own_statements::restore_row_count;
+use super::view_check::ViewCheck;
 use super::{
     MysqlSession, RequestForm, Run, ServerSideState, SessionPhase, StatementRequest, measurement,
 };
@@ -100,6 +101,7 @@ pub(super) struct Exchange {
     pub(super) own_row: Option<Vec<String>>,
     /// The catalog under which the statement was decided, until its reply is known to match it.
     pub(super) decided_under: Option<Arc<MysqlCatalog>>,
+    pub(super) view_check: ViewCheck,
     /// The columns whose real values the statement reads.
     pub(super) unmasked_columns: BTreeSet<ColumnRef>,
     /// True once the catalog was read again to confirm the reply.
@@ -213,8 +215,16 @@ impl MysqlSession {
 
         // Masks were applied according to the current table definitions, which concurrent DDL can
         // change before the query runs. Keep them, so that `confirm_catalog` can check the reply.
-        if self.gate.has_masked_data() && !facts.reads.is_empty() && !facts.may_write() {
-            exchange.decided_under = Some(Arc::clone(&self.gate.state().tables.catalog));
+        if self.gate.has_masked_data() && !facts.reads.is_empty() {
+            let catalog = &self.gate.state().tables.catalog;
+            if !facts.may_write() {
+                exchange.decided_under = Some(Arc::clone(catalog));
+            }
+
+            let views = catalog.definitions_of_read_views(facts);
+            if !views.is_empty() {
+                exchange.view_check = ViewCheck::Due(views);
+            }
         }
 
         exchange.request = Some(request);

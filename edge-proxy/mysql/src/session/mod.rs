@@ -12,6 +12,7 @@ mod own_statements;
 mod queries;
 mod replies;
 mod retry;
+mod view_check;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -29,6 +30,8 @@ use writ_mysql::NameScope;
 pub use self::closing::{CancelCause, is_doing_long_work};
 use self::exchange::{Exchange, SessionFailure};
 use self::queries::QuerySplitter;
+pub use self::view_check::CatalogCheck;
+use self::view_check::ViewCheck;
 use crate::gate::MysqlGate;
 use crate::gate::decision::MysqlDecision;
 use crate::outbox::{MysqlEffect, MysqlStep};
@@ -359,9 +362,14 @@ impl MysqlSession {
         self.enforcer.recorder.on_durable(seq);
     }
 
-    /// Reports that the catalog was read again, or that this failed. Statements are refused once it is too old.
-    pub fn on_catalog_reloaded(&mut self) {
+    /// Reports the end of a reload of the catalog, or of a check of views.
+    pub fn on_catalog_checked(&mut self, check: CatalogCheck) {
         self.waits_for_shell = false;
+        if check == CatalogCheck::ViewsUnconfirmed
+            && let SessionPhase::Exchanging(exchange) = &mut self.phase
+        {
+            exchange.view_check = ViewCheck::Failed;
+        }
     }
 
     /// Reports that a timer has elapsed.

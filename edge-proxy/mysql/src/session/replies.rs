@@ -12,10 +12,11 @@ use super::commands::close_on_server;
 use super::exchange::{
     Exchange, ExchangeStep, SessionFailure, UndoScope, invalid_reply_failure, revoked_failure,
 };
+use super::view_check::ViewCheck;
 use super::{MysqlSession, PreparedStatement, RequestForm, Run, ServerSideState};
 use crate::gate::decision::MysqlDecision;
 use crate::gate::state::DdlProgress;
-use crate::outbox::MysqlStep;
+use crate::outbox::{MysqlEffect, MysqlStep};
 use crate::settings::{LOCK_TIMEOUT_VARIABLES, ReaderSettings};
 use crate::wire::command;
 use crate::wire::error::ErrorPacket;
@@ -31,7 +32,7 @@ impl MysqlSession {
     /// Checks that a query's masks still fit its tables when its reply starts (E3). The edge masks
     /// columns by rewriting the SQL according to its catalog (its copy of the table definitions),
     /// and DDL through this edge may have changed those since. If so, the query is marked as
-    /// refused.
+    /// refused. The definitions of views are compared with the server's, whoever may have changed them.
     ///
     /// Returns `Ok(true)` if the reply can be processed, whether refused or not. Returns
     /// `Ok(false)` if the caller must try again after the catalog is reloaded. An error ends the
@@ -41,11 +42,22 @@ impl MysqlSession {
         exchange: &mut Exchange,
         cx: &mut MysqlStep<'_>,
     ) -> Result<bool, SessionFailure> {
-        // Only the reply to the client's statement is checked. `decided_under` is set only if that
-        // statement needs the check, and is cleared below so that it happens once.
+        // Only the reply to the client's statement is checked.
         if !exchange.is_awaiting(ExchangeStep::Statement) {
             return Ok(true);
         }
+
+        match std::mem::take(&mut exchange.view_check) {
+            ViewCheck::Settled => {}
+            ViewCheck::Due(views) => {
+                self.waits_for_shell = true;
+                cx.out.effects.push(MysqlEffect::CheckViews(views));
+                return Ok(false);
+            }
+            ViewCheck::Failed => exchange.withhold_reply(&mut self.server)?,
+        }
+
+        // `decided_under` is set only if the statement needs the next check, and is cleared below so that it happens once.
         let Some(old_catalog) = &exchange.decided_under else { return Ok(true) };
         let Some(request) = &mut exchange.request else { return Ok(true) };
         let Some(run) = &mut exchange.run else { return Ok(true) };

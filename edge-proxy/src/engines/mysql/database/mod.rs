@@ -8,6 +8,7 @@ pub(crate) mod estimate;
 mod row_peaks;
 mod sample;
 pub(crate) mod served;
+mod view_reader;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -17,6 +17,7 @@ use writ_model::{Catalog, Timestamp};
 
 use super::accounts::{AccountUpkeep, run_account_upkeep_loop};
 use super::start_watching;
+use super::view_reader::ViewReader;
 use crate::database::DatabaseView;
 use crate::database::registry::served::ServedDatabase;
 use crate::database::registry::{AppliedConfig, DatabaseHandle, DatabaseSetup};
@@ -27,6 +28,7 @@ pub(crate) struct MysqlDatabase {
     handle: DatabaseHandle,
     state: ArcSwapOption<MysqlDatabaseState>,
     pub(super) accounts: AccountUpkeep,
+    pub(crate) view_reader: ViewReader,
 }
 
 impl MysqlDatabase {
@@ -44,6 +46,7 @@ impl MysqlDatabase {
             handle: DatabaseHandle::new(setup, watcher),
             state: ArcSwapOption::empty(),
             accounts: AccountUpkeep::new(setup.runtime.clone()),
+            view_reader: ViewReader::default(),
         });
 
         // The task holds only a weak reference, so it does not keep the database alive.

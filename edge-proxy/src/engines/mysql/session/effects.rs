@@ -17,6 +17,7 @@ impl MysqlTask {
                 self.supervisor.schedule_rate_limit_wakeup(at, refused)
             }
             MysqlEffect::ReloadCatalog => self.supervisor.reload_catalog(&self.database),
+            MysqlEffect::CheckViews(views) => self.start_view_check(views),
             MysqlEffect::RunningDdl(is_running) => {
                 self.ddl_guard =
                     is_running.then(|| self.database.ddl_tracker().mark_transaction_ending())

@@ -11,7 +11,7 @@ use writ_audit::SessionProfile;
 use writ_edge_mysql::estimate::RowEstimate;
 use writ_edge_mysql::wire::command;
 use writ_edge_mysql::wire::packet::put_packet;
-use writ_edge_mysql::{CancelCause, MysqlStep};
+use writ_edge_mysql::{CancelCause, CatalogCheck, MysqlStep};
 use writ_enforcement::throttle::rate_limit::TokenBucket;
 use writ_enforcement::{
     ActivitySnapshot, ApprovalSubmission, ApprovalUpdate, DiagnosticMessage, EndReason,
@@ -202,7 +202,7 @@ impl EngineTask for MysqlTask {
             EffectReply::CancelSent => self.session.on_cancel_sent(),
             EffectReply::RequestDetails(details) => self.session.on_request_details(details),
             EffectReply::DatabaseFresh | EffectReply::DatabaseUnread => {
-                self.session.on_catalog_reloaded()
+                self.session.on_catalog_checked(CatalogCheck::Reloaded)
             }
             // The core never asks for these.
             EffectReply::Estimate(_) | EffectReply::DryRun(..) | EffectReply::RollbackOverdue => {}

@@ -6,15 +6,18 @@ use bytes::BytesMut;
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use writ_decision::limited_roles::LimitedRole;
+use writ_edge_mysql::CatalogCheck;
 use writ_edge_mysql::settings::{ReaderSettings, SETTINGS_QUERY};
 use writ_edge_mysql::wire::command;
 use writ_edge_mysql::wire::handshake::LoginRequest;
 use writ_edge_mysql::wire::packet::put_packet;
 use writ_model::server::ServerAddress;
 use writ_mysql::EdgeCall;
+use writ_mysql::catalog::ViewDefinition;
 
 use super::MysqlTask;
 use crate::database::registry::DatabaseHandle;
+use crate::database::registry::served::refresh_database;
 use crate::engines::mysql::database::read_catalog_snapshot;
 use crate::engines::mysql::upstream::{MysqlConnection, internal_login};
 use crate::supervision::FINAL_FLUSH_TIMEOUT;
@@ -47,6 +50,7 @@ impl ServerLink {
 pub(super) enum FinishedWork {
     Call(Result<String, String>),
     MainLogin(Result<Box<MysqlConnection>, String>),
+    ViewCheck(CatalogCheck),
 }
 
 /// Returns the settings of a connection.
@@ -123,11 +127,31 @@ impl MysqlTask {
         }));
     }
 
+    pub(super) fn start_view_check(&mut self, views: Vec<ViewDefinition>) {
+        let database = Arc::clone(&self.database);
+        let server = self.server.address.clone();
+        let check = async move {
+            if database.view_reader.confirm(database.main_login_target(), &server, &views).await {
+                return CatalogCheck::ViewsConfirmed;
+            }
+
+            // The client's next attempt is then decided under the new definitions.
+            refresh_database(&*database).await;
+            CatalogCheck::ViewsUnconfirmed
+        };
+
+        let task = self.supervisor.services.background_runtime.spawn(check);
+        self.pending = Some(Box::pin(async {
+            FinishedWork::ViewCheck(task.await.unwrap_or(CatalogCheck::ViewsUnconfirmed))
+        }));
+    }
+
     pub(super) fn on_work_finished(&mut self, finished: FinishedWork) {
         match finished {
             FinishedWork::Call(document) => {
                 self.step(|session, cx| session.on_call_result(document, cx))
             }
+            FinishedWork::ViewCheck(check) => self.session.on_catalog_checked(check),
             FinishedWork::MainLogin(opened) => {
                 let result = opened.map(|connection| {
                     let main = ServerLink::new(*connection, None);
