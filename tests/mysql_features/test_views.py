@@ -95,6 +95,28 @@ def test_what_would_be_a_wrong_answer_is_refused_with_its_reason(dev):
         assert dana.rows("SELECT id FROM plain")
 
 
+def test_literals_compare_as_in_the_view_or_are_refused(dev):
+    compared = {"sharp_s": "'ß' = 'ss'", "listed": "concat('ß') IN ('ss', 'x')", "punctuation": "'_' < 'a'"}
+    kept = "SELECT m.id, concat(ssn, ' ', title) AS code, CASE tier WHEN 1 THEN 'groß' ELSE 'é ' END AS size FROM members m, tiers WHERE title <> 'ß' AND title NOT IN ('é', 'x')"
+    direct(dev, "SET NAMES utf8mb4 COLLATE utf8mb4_unicode_ci", f"CREATE VIEW accents AS {kept}",
+           *(f"CREATE VIEW {view} AS SELECT id, ssn FROM members WHERE {test}" for view, test in compared.items()))
+
+    general = "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci"
+    with connect(dev) as dana:
+        for view, test in compared.items():
+            query = f"SELECT count(*) FROM {view}"
+            assert direct(dev, general, f"SELECT {test}, ({query})") == [("0", str(MEMBERS))], "control"
+
+            dana.rows(general)
+            remedy = "SET collation_connection = utf8mb4_unicode_ci"
+            assert remedy in str(dana.query(query).error), view
+            dana.rows(remedy)
+            assert dana.value(query) == str(MEMBERS)
+
+        dana.rows(general)
+        assert dana.rows("SELECT DISTINCT size FROM accents WHERE id = 1") == [("groß",)]
+
+
 def test_a_view_does_not_return_rows_in_the_order_of_a_masked_index(dev):
     in_order = [(str(n),) for n in range(1, MEMBERS + 1)]
     assert direct(dev, "SELECT * FROM indexed") != in_order, "control"

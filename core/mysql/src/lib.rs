@@ -55,8 +55,8 @@ pub struct NameScope {
     pub has_ansi_quotes: bool,
     /// True under MariaDB's SQL mode `EMPTY_STRING_IS_NULL`.
     pub reads_empty_string_as_null: bool,
-    /// True if `collation_connection` makes comparisons of literals case-sensitive.
-    pub has_case_sensitive_literals: bool,
+    /// The collation of literals, which is `collation_connection`.
+    pub literal_collation: String,
     /// The database and the name of each temporary table.
     pub temporary_tables: BTreeSet<(String, String)>,
     /// True while `foreign_key_checks` is off.

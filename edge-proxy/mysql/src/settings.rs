@@ -44,7 +44,7 @@ pub struct ReaderSettings {
     client_charset: String,
     /// Empty if results are not converted.
     results_charset: String,
-    collation: String,
+    pub(crate) collation: String,
     /// The default database.
     pub database: Option<String>,
     /// The values of [`BEHAVIOR_VARIABLES`].
@@ -75,10 +75,6 @@ impl ReaderSettings {
 
     pub(crate) fn has_sql_mode(&self, name: &str) -> bool {
         self.sql_mode.split(',').any(|mode| mode == name)
-    }
-
-    pub(crate) fn has_case_sensitive_literals(&self) -> bool {
-        ["binary", "_bin", "_cs"].iter().any(|suffix| self.collation.ends_with(suffix))
     }
 
     /// Returns true if the server sends text as UTF-8. Without a conversion, a column is assumed to be in that encoding.

@@ -70,7 +70,12 @@ pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] 
         "triggers",
         ", 3",
     );
-    let views = definition_query("table_schema", "table_name, view_definition", "views", "");
+    let views = definition_query(
+        "table_schema",
+        "table_name, collation_connection, view_definition",
+        "views",
+        "",
+    );
     let routines = definition_query(
         "routine_schema",
         "routine_name, routine_type, security_type, sql_mode, routine_definition",
@@ -352,8 +357,10 @@ impl MysqlTable {
     }
 
     fn set_view_definition(&mut self, row: &[String]) {
-        self.definition = row.first().cloned();
-        self.exact_definition = row.get(1).filter(|text| !text.is_empty()).cloned();
+        let [collation, listed, exact @ ..] = row else { return };
+        self.literal_collation.clone_from(collation);
+        self.definition = Some(listed.clone());
+        self.exact_definition = exact.first().filter(|text| !text.is_empty()).cloned();
     }
 
     fn set_row_estimate(&mut self, row: &[String]) {

@@ -96,6 +96,8 @@ pub struct MysqlTable {
     pub(crate) definition: Option<String>,
     /// The same query with its exact literals, if those are known. Its tables can lack their database.
     pub(crate) exact_definition: Option<String>,
+    /// The collation of a view's literals: the `collation_connection` under which it was created.
+    pub(crate) literal_collation: String,
     /// True if a rollback undoes changes to its rows.
     pub(crate) is_transactional: bool,
     pub(crate) columns: Vec<TableColumn>,
@@ -158,6 +160,7 @@ impl DigestInput for MysqlTable {
             triggers,
             oid: _,
             exact_definition: _,
+            literal_collation: _,
             is_transactional: _,
             indexes: _,
             partition_columns: _,

@@ -8,6 +8,7 @@ pub(crate) mod process_list;
 mod result_names;
 mod rewrite_check;
 mod stored_code;
+mod view_literals;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -29,7 +29,7 @@ pub(crate) fn shop_catalog() -> MysqlCatalog {
         "lines|of_order|CASCADE|RESTRICT",
         "",
         "log|counts|INSERT||0",
-        "codes|select `shop`.`people`.`ssn` AS `code` from `shop`.`people`|select `people`.`ssn` AS `code` from `people`",
+        "codes|utf8mb4_general_ci|select `shop`.`people`.`ssn` AS `code` from `shop`.`people`|select `people`.`ssn` AS `code` from `people`",
         "upper|FUNCTION",
         "",
     ];

@@ -241,7 +241,7 @@ impl MysqlSession {
         self.server.names.has_ansi_quotes = settings.has_sql_mode("ANSI_QUOTES");
         self.server.names.reads_empty_string_as_null =
             settings.has_sql_mode("EMPTY_STRING_IS_NULL");
-        self.server.names.has_case_sensitive_literals = settings.has_case_sensitive_literals();
+        self.server.names.literal_collation.clone_from(&settings.collation);
         self.server.names.skips_foreign_keys = settings.is_off("foreign_key_checks");
         self.server.names.skips_unique_keys = settings.is_off("unique_checks");
         self.server.names.lock_wait_max = self.gate.lock_timeout.map(|it| it.0.div_ceil(1_000));
