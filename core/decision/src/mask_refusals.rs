@@ -55,6 +55,14 @@ pub fn computation_refusal(
             "is hashed for you, so it never equals a real value".to_owned(),
             format!("compare it with another hashed column, or with a hash that you have selected. Otherwise, {access_hint}"),
         ),
+        MaskMisuse::MaskedTwice => (
+            "is in your own schema and is masked for you, so the pseudonyms that you have stored in it are masked twice, and never equal those of another schema".to_owned(),
+            format!(
+                "join it with another copy in your schema, or ask for the mask hash on a text column, which Writ recognizes when it is stored. \
+                 If it holds tokens, a member of dba or admins can run: writ databases classify {} {column} --harmless",
+                subject.database.name
+            ),
+        ),
         MaskMisuse::HiddenOrder => (
             "is masked for you, so sorting by it would give a wrong answer".to_owned(),
             format!("sort by another column; in place of DISTINCT ON, use row_number() with PARTITION BY. Otherwise, {access_hint}"),

@@ -89,6 +89,8 @@ pub enum MaskMisuse {
     HashLengths,
     /// A hash is compared with a value that is not known to be a hash.
     HashAndValue,
+    /// The column may hold stored pseudonyms, which are masked a second time, and is used together with their source.
+    MaskedTwice,
     /// A constant mask or a hash decides which rows come first, and the result does not show it or is a ranking.
     HiddenOrder,
     /// The mask would be stored where the real value belongs.

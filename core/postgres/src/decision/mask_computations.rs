@@ -36,6 +36,7 @@ pub(crate) fn computation_denial(
         MaskMisuse::HashComputation => "a computation on a hash",
         MaskMisuse::HashLengths => "a comparison of hashes that are never equal",
         MaskMisuse::HashAndValue => "a comparison of a hash with a real value",
+        MaskMisuse::MaskedTwice => "a comparison of pseudonyms that may be masked twice",
         MaskMisuse::HiddenOrder => "an order by a mask that the result does not show",
         MaskMisuse::Stored => "a mask stored as data",
         MaskMisuse::HiddenKey => "a use of the masked keys of a document",

@@ -16,7 +16,7 @@ use super::helpers::is_column;
 use super::mask_lookup::MaskLookup;
 use super::{
     LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TemporaryCopies, TracedColumn,
-    ViewExpansion, documents, ordering, periods,
+    ViewExpansion, documents, ordering, periods, stored_pseudonyms,
 };
 use crate::mask_sql::{mask, mask_expressions};
 use crate::names::search_path::NameContext;
@@ -103,6 +103,7 @@ pub(crate) fn find_computations_on_masks(
     } else {
         Default::default()
     };
+    let masked_twice = stored_pseudonyms::find_masked_twice(pass.mask_lookup(), &computed_columns);
     computed_columns.extend(&misused_hashes);
     computed_columns.extend(&hidden_keys);
     computed_columns.extend(&stored);
@@ -117,6 +118,8 @@ pub(crate) fn find_computations_on_masks(
             Some(
                 hash_pass.hash_misuses.get(&source).copied().unwrap_or(MaskMisuse::HashComputation),
             )
+        } else if masked_twice.contains(&source) {
+            Some(MaskMisuse::MaskedTwice)
         } else if stored.contains(&source) {
             Some(MaskMisuse::Stored)
         } else if hidden_keys.contains(&source) {

@@ -705,5 +705,6 @@ mod ordering;
 mod owned_views;
 mod periods;
 mod set_operations;
+mod stored_pseudonyms;
 mod temporary_copies;
 mod writes;
