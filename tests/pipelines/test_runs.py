@@ -80,6 +80,22 @@ def test_only_values_that_reach_the_program_mark_its_tables(shop):
     assert not shop.dev.pending()
 
 
+def test_a_run_cannot_put_values_that_it_has_read_into_a_view(shop):
+    with Run(shop, "views") as run:
+        run.execute("CREATE VIEW ml.before_read AS SELECT id, 'x' AS label, 365 AS days FROM staff")
+        [(salary,)] = run.execute("SELECT max(salary) FROM staff")
+
+        session = run.connect()
+        for statement in (f"CREATE VIEW ml.top AS SELECT {salary} AS n", f"CREATE VIEW ml.top AS SELECT id FROM staff WHERE id IN (SELECT length('{salary}'))",
+                          f"CREATE OR REPLACE VIEW ml.before_read AS SELECT id, 'x' AS label, {salary} AS days FROM staff"):
+            assert "the view has constants" in session.run(statement).error, statement
+        run.execute("CREATE VIEW ml.after_read AS SELECT floor, count(*) AS n FROM staff WHERE id > 0 GROUP BY 1")
+
+    query = f"SELECT statement_text FROM statements WHERE run_id = '{run.id}' AND statement_text LIKE 'CREATE%VIEW%'"
+    until("the records", lambda: "after_read" in str(shop.dev.lake(query)), interval=0.3)
+    assert "ml.top" in str(shop.dev.lake(query)) and salary not in str(shop.dev.lake(query))
+
+
 def test_a_confirmed_name_does_not_unmask_a_later_sql_copy(shop):
     rename = "ALTER TABLE ml.staged RENAME TO " + ("ml.final" if shop.is_mysql else "final")
     with Run(shop, "swap") as run:

@@ -61,6 +61,18 @@ impl<'a> FlowTrace<'a> {
         self.depends_on_literal = true;
     }
 
+    /// Records that the client defines a permanent view. `has_data_constant` is true if it has a string, or a number of
+    /// several digits. A single digit is most likely a position, a flag or a bound.
+    pub fn define_view(&mut self, has_data_constant: bool) {
+        let Some(run) = self.context.delegated.filter(|it| it.delegation.job.is_some()) else {
+            return;
+        };
+        if run.has_read.iter().any(writ_model::flow::is_inherited_tag) {
+            self.depends_on_literal = true;
+            self.stores_values_in_view |= has_data_constant;
+        }
+    }
+
     /// Adds to `flows` the sensitive values that the session's program receives unmasked.
     pub(super) fn settle_returned_values(&self, flows: &mut StatementFlows) {
         let Some(program) = self.context.program() else { return };

@@ -34,6 +34,8 @@ pub struct StatementFlows {
     unmasking_renames: Vec<ColumnFlow>,
     /// The reason why the statement's stored code may copy sensitive data into an unknown table.
     untraceable_copy: Option<String>,
+    /// True if the statement defines a view whose constants may be values that its run has received.
+    stores_values_in_view: bool,
     /// All flows of the statement, for the audit log.
     pub lineage: BTreeSet<(FlowKind, ColumnFlow)>,
     /// The tags of the values that the session's run or deployment receives unmasked.
@@ -53,6 +55,7 @@ impl StatementFlows {
             exposures,
             unmasking_renames,
             untraceable_copy,
+            stores_values_in_view,
             lineage: _,
             returned_tags: _,
             created,
@@ -62,6 +65,7 @@ impl StatementFlows {
         [unpublished, exposures, unmasking_renames].iter().all(|flows| flows.is_empty())
             && created.is_empty()
             && untraceable_copy.is_none()
+            && !stores_values_in_view
             && !depends_on_literal
             && *retained == RetainedValues::default()
     }
@@ -69,7 +73,9 @@ impl StatementFlows {
     /// Returns true if a run may have put sensitive values that it has read into the statement.
     #[must_use]
     pub fn may_have_program_values(&self) -> bool {
-        self.lineage.iter().any(|(kind, _)| matches!(kind, FlowKind::Derived | FlowKind::Possible))
+        let mut kinds = self.lineage.iter().map(|(kind, _)| kind);
+        self.stores_values_in_view
+            || kinds.any(|kind| matches!(kind, FlowKind::Derived | FlowKind::Possible))
     }
 
     /// Adds a flow to those for the audit log. The tags from a deployment's program last only until its end, and are left out.
@@ -116,8 +122,11 @@ impl FlowTrace<'_> {
     pub fn finish(mut self) -> Option<StatementFlows> {
         let context = self.context;
         let earlier = &context.session.retained;
-        let untraceable_copy = self.untraceable_copy.take();
-        let mut flows = StatementFlows { untraceable_copy, ..StatementFlows::default() };
+        let mut flows = StatementFlows {
+            untraceable_copy: self.untraceable_copy.take(),
+            stores_values_in_view: self.stores_values_in_view,
+            ..StatementFlows::default()
+        };
         self.settle_returned_values(&mut flows);
         self.store_program_values(&mut flows);
         if context.session.run.is_some() {
@@ -239,7 +248,7 @@ fn columns_masking(context: &FlowContext<'_>, target: &ColumnRef, is_new: bool) 
 }
 
 /// Holds a statement that may otherwise run, if it has exposures. Policy's own hold comes after that decision. Refuses a
-/// rename that would unmask a column for its own principal.
+/// rename that would unmask a column for its own principal, and a view that may have a run's sensitive values.
 ///
 /// In observe mode, the statement runs, and its record names a rule that raises an alert.
 pub fn hold_exposures(policy: &PolicyContext<'_>, flows: &StatementFlows, decision: &mut Decision) {
@@ -252,6 +261,10 @@ pub fn hold_exposures(policy: &PolicyContext<'_>, flows: &StatementFlows, decisi
 
     let is_deployment = policy.context.deployment().is_some();
     let is_observed = policy.subject.actor.principal.is_in_observe_mode() && !is_deployment;
+    if flows.stores_values_in_view && !is_observed {
+        return refuse_view_with_values(decision);
+    }
+
     let terms = HoldTerms {
         approvers: CLASSIFIER_GROUPS.iter().filter_map(|name| name.parse().ok()).collect(),
         quorum: 1,
@@ -280,6 +293,15 @@ pub fn hold_exposures(policy: &PolicyContext<'_>, flows: &StatementFlows, decisi
     let reason = format!("it copies sensitive data into a column that lacks its tag: {copies}");
     decision.rules = EXPOSURE_RULE.parse().into_iter().collect();
     decision.verdict = Verdict::Hold(HoldTerms { reason, ..terms });
+}
+
+/// A view has no tags of its own, and everybody can read its definition. A request for an approval would show the values too.
+fn refuse_view_with_values(decision: &mut Decision) {
+    decision.rules = EXPOSURE_RULE.parse().into_iter().collect();
+    decision.verdict = Verdict::Deny(Denial {
+        reason: "this run has read sensitive values, and the view has constants, which Writ cannot mask".to_owned(),
+        next_step: "put the values into a new table, or create the view before the run reads sensitive data".to_owned(),
+    });
 }
 
 fn refuse_unmasking_rename(flow: &ColumnFlow, decision: &mut Decision) {

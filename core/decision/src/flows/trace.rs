@@ -146,6 +146,8 @@ pub struct FlowTrace<'a> {
     pub(super) depends_on_literal: bool,
     /// The reason why stored code may copy sensitive data into an unknown table.
     pub(super) untraceable_copy: Option<String>,
+    /// True if the query string defines a view whose constants may be values that its run has received.
+    pub(super) stores_values_in_view: bool,
 }
 
 impl<'a> FlowTrace<'a> {
@@ -168,6 +170,7 @@ impl<'a> FlowTrace<'a> {
             returned: Sources::default(),
             depends_on_literal: false,
             untraceable_copy: None,
+            stores_values_in_view: false,
         }
     }
 

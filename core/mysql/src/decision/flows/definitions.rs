@@ -9,7 +9,7 @@ use crate::statements::definition::{
     column_after, find_new_table_name, read_column_rename, skip_definition_options,
     skip_existence_test, starts_source_query,
 };
-use crate::syntax::lexer::Tokens;
+use crate::syntax::lexer::{TokenKind, Tokens};
 use crate::syntax::tokens::ObjectName;
 use crate::syntax::words::is_never_a_name;
 
@@ -19,6 +19,12 @@ fn column_name_at(tokens: &Tokens, at: usize) -> Option<String> {
         return None;
     }
     tokens.exact_identifier(at)
+}
+
+/// Returns true for a string, or a number of several digits.
+fn is_data_constant(tokens: &Tokens, at: usize) -> bool {
+    let kind = tokens.kind(at);
+    kind == TokenKind::String || (kind == TokenKind::Number && tokens.span(at..at + 1).len() > 1)
 }
 
 impl FlowTracer<'_> {
@@ -58,8 +64,12 @@ impl FlowTracer<'_> {
         match (tokens.keyword(0), tokens.keyword(kind_at)) {
             ("create", "table") => self.trace_create_table(tokens, &name),
             (_, "table") => self.trace_alter_table(tokens, &name),
+            (_, "view") if self.calls.is_empty() => {
+                let mut query = name.tokens.end..tokens.len();
+                self.trace.define_view(query.any(|at| is_data_constant(tokens, at)));
+            }
             // A routine can read its new view before the catalog has it.
-            (_, "view") if !self.calls.is_empty() => {
+            (_, "view") => {
                 let has_columns = tokens.is_symbol(name.tokens.end, b'(');
                 let columns =
                     if has_columns { name_list(tokens, name.tokens.end) } else { Vec::new() };

@@ -44,11 +44,11 @@ pub(crate) fn trace_flows(
     let sets_insert_id = context.facts.functions.iter().any(|it| it.ends_with(".last_insert_id"));
     let stores_values =
         uses_variables || sets_insert_id || has_kind(&[K::Insert, K::Update, K::Set]);
-    let defines_table = context.facts.ddl.kinds.contains("table");
+    let defines_relation = ["table", "view"].iter().any(|it| context.facts.ddl.kinds.contains(*it));
     // Calls of routines are opaque, and so are the other statements that run SQL.
     let may_run_code = !context.facts.opaque.is_empty();
     let may_move_data =
-        defines_table || may_run_code || (stores_values && context.may_read_sensitive_data());
+        defines_relation || may_run_code || (stores_values && context.may_read_sensitive_data());
     if !may_move_data && !context.may_involve_program() {
         return None;
     }

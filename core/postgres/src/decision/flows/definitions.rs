@@ -6,6 +6,7 @@ use writ_decision::flows::{Row, Sources, TableName, ValueForm};
 use super::FlowTracer;
 use crate::syntax_tree::nodes::is_relation_kind;
 use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::ClearLocations;
 
 impl FlowTracer<'_> {
     /// Records the effect of any statement other than a query or a change of rows.
@@ -112,9 +113,14 @@ impl FlowTracer<'_> {
         if view.is_temporary() {
             let is_taken = false;
             self.trace.create_table(&view, &row, is_taken);
-        } else {
-            self.views.insert(view, row);
+            return;
         }
+
+        // The constants of a function's body do not come from the client.
+        if self.calls.is_empty() {
+            self.trace.define_view(has_data_constant(create));
+        }
+        self.views.insert(view, row);
     }
 
     fn name_of_new_relation(&self, relation: &pb::RangeVar) -> TableName {
@@ -265,6 +271,23 @@ impl FlowTracer<'_> {
             .map(|it| TableName::new(schema, &it.name))
             .collect()
     }
+}
+
+/// Returns true if a view's query has a string, or a number of several digits.
+fn has_data_constant(view: &mut pb::ViewStmt) -> bool {
+    use pb::a_const::Val;
+
+    // This traversal reaches every node, and the trace needs no locations.
+    let mut is_found = false;
+    view.query.clear_locations(&mut |node| {
+        let NodeEnum::AConst(constant) = node else { return };
+        is_found |= match &constant.val {
+            None | Some(Val::Boolval(_)) => false,
+            Some(Val::Ival(number)) => number.ival.unsigned_abs() > 9,
+            Some(Val::Fval(_) | Val::Sval(_) | Val::Bsval(_)) => true,
+        };
+    });
+    is_found
 }
 
 fn is_generated(column: &pb::ColumnDef) -> bool {
