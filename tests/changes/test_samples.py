@@ -117,6 +117,26 @@ def test_a_viewer_needs_every_column_that_the_statement_has_read(dev, statement)
     dev.apply_policy("")
 
 
+@pytest.mark.parametrize("table, condition, test, is_shown", [
+    ("by_own_row", "", "NEW.ssn > '113-17-1002'", False),
+    ("by_other_table", "", "EXISTS (SELECT FROM public.racks r WHERE r.id = NEW.id AND r.ssn > '113-17-1002')", False),
+    ("by_condition", "WHEN (NEW.ssn > '113-17-1002')", "true", False),
+    ("by_harmless_column", "WHEN (NEW.id > 2)", "NEW.size > 0", True),
+])
+def test_a_viewer_needs_every_column_that_a_trigger_has_read(dev, table, condition, test, is_shown):
+    create(dev, table, f"""CREATE TABLE {table} (id int PRIMARY KEY, size int, flag int, ssn text);
+        INSERT INTO {table} SELECT id, 1, 0, ssn FROM racks;
+        CREATE FUNCTION flag_{table}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF {test} THEN NEW.flag := 1; END IF; RETURN NEW; END $$;
+        CREATE TRIGGER flags BEFORE UPDATE ON {table} FOR EACH ROW {condition} EXECUTE FUNCTION flag_{table}()""")
+    until("the table", lambda: dev.psql("DBA1", f"SELECT flag FROM {table} WHERE id = 1", check=False).stdout.strip() == "0", interval=0.2)
+
+    held = dev.hold(f"UPDATE {table} SET size = 2", who="ADMIN")
+    assert "id=3  size: 1 → 2, flag: 0 → 1" in sample(dev, held, "ADMIN"), "control"
+    shown = sample(dev, held)
+    deny(dev, held)
+    assert ("flag: 0 → 1" in shown) == is_shown and ("one of its triggers reads" in shown) != is_shown, shown
+
+
 def test_a_copy_of_a_masked_column_shows_no_value(dev):
     held = dev.hold("UPDATE racks SET color = reverse(ssn)", who="ADMIN")
     assert "id=" not in sample(dev, held)

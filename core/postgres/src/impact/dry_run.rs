@@ -16,6 +16,7 @@ use writ_model::{
     StatementFacts, StatementKind as Kind,
 };
 
+use super::trigger_rows::row_columns_read;
 use super::{ImpactContext, qualified_name, relation_and_descendants};
 use crate::mask_sql::mask;
 use crate::masking::constraint_oracles;
@@ -39,6 +40,8 @@ pub struct DryRunScope {
     pub reads: BTreeSet<RelationUse>,
     /// Those of the reads with which the actions of foreign keys find their rows.
     pub(super) key_reads: BTreeSet<RelationUse>,
+    /// The reads of the triggers and functions that it runs, including those of OLD and NEW.
+    pub(super) code_reads: BTreeSet<RelationUse>,
     /// The tables that it may write, also through foreign keys and triggers.
     written: BTreeSet<u32>,
     /// Those of them that have masked columns.
@@ -82,6 +85,19 @@ impl DryRunScope {
         let fired = any_oid_sql(&self.trigger_functions);
         format!(
             "SELECT FROM pg_trigger WHERE tgrelid = {masked} AND tgfoid = {fired} AND num_nonnulls(tgqual, tgoldtable, tgnewtable) > 0"
+        )
+    }
+
+    /// Returns a query for the table and the name of each column that the WHEN condition of a fired trigger reads.
+    pub(super) fn condition_reads_sql(&self) -> String {
+        let written = any_oid_sql(&self.written);
+        let fired = any_oid_sql(&self.trigger_functions);
+
+        // The number 0 stands for the whole row.
+        format!(
+            "SELECT nspname || '.' || relname, attname FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid \
+             JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = tgrelid AND attnum > 0 AND NOT attisdropped \
+             WHERE tgrelid = {written} AND tgfoid = {fired} AND tgqual::text ~ (':varattno (0|' || attnum || ') ')"
         )
     }
 
@@ -267,11 +283,6 @@ fn any_oid_sql(oids: &BTreeSet<u32>) -> String {
 /// Returns true if reading a relation can run `hook`.
 fn runs_on_read(hook: &RelationHook) -> bool {
     matches!(hook.event, HookEvent::Policy | HookEvent::Virtual)
-}
-
-/// Returns true if `word` names the row of a trigger.
-fn is_old_or_new(word: &str) -> bool {
-    matches!(word.trim_matches('"'), "new" | "old")
 }
 
 fn masked_data_refusal_message(what: &str) -> String {
@@ -526,10 +537,14 @@ impl<'c> RollbackCheck<'c> {
             let name = function_display_name(function);
             return Err(format!("Writ cannot analyze the function {name}"));
         };
-        if self.may_body_use_masked_data(&facts, body, trigger_table) {
+        let row_read = trigger_table.map(|table| row_columns_read(table, body));
+        if self.may_body_use_masked_data(&facts) || self.reads_masked_field(row_read.as_ref()) {
             let subject = format!("the function {}", function_display_name(function));
             return Err(masked_data_refusal_message(&subject));
         }
+
+        self.scope.code_reads.extend(facts.reads.iter().cloned());
+        self.scope.code_reads.extend(row_read.filter(|read| !read.columns.is_empty()));
 
         // The body's own reads, writes and calls are checked like those of a statement.
         self.check_statement(&facts, None)
@@ -571,12 +586,7 @@ impl<'c> RollbackCheck<'c> {
     }
 
     /// Returns true if the outcome of a function's body may depend on masked values.
-    fn may_body_use_masked_data(
-        &self,
-        facts: &StatementFacts,
-        body: &str,
-        trigger_table: Option<&Relation>,
-    ) -> bool {
+    fn may_body_use_masked_data(&self, facts: &StatementFacts) -> bool {
         let CodeContext { catalog, masks, .. } = self.context;
         let has_masks_and_row_security = |used: &RelationUse| {
             let Some(table) = catalog.relation_by_oid(used.oid) else { return false };
@@ -586,7 +596,15 @@ impl<'c> RollbackCheck<'c> {
             || !constraint_oracles::probed_constraints(catalog, masks, facts).is_empty()
             || masks.leaked_bits_per_changed_row(facts) > 0
             || facts.reads.iter().chain(&facts.writes).any(has_masks_and_row_security)
-            || trigger_table.is_some_and(|table| self.trigger_may_read_masked_column(table, body))
+    }
+
+    /// Returns true if `row_read`, a trigger's read of OLD and NEW, includes a masked column.
+    fn reads_masked_field(&self, row_read: Option<&RelationUse>) -> bool {
+        let CodeContext { catalog, masks, .. } = self.context;
+        let Some(read) = row_read else { return false };
+        let Some(table) = catalog.relation_by_oid(read.oid) else { return true };
+
+        relation_masks(catalog, masks, table).keys().any(|name| read.columns.contains(name))
     }
 
     /// Returns true if a body may have a variable whose domain runs a user-defined function.
@@ -599,51 +617,4 @@ impl<'c> RollbackCheck<'c> {
             [&name.to_lowercase(), "%type", "%rowtype"].iter().any(|word| text.contains(word))
         })
     }
-
-    /// Returns true if the body of a trigger on `table` may read a masked column of OLD or NEW.
-    fn trigger_may_read_masked_column(&self, table: &Relation, body: &str) -> bool {
-        let masked = relation_masks(self.context.catalog, self.context.masks, table);
-        if masked.is_empty() {
-            return false;
-        }
-        let is_unmasked_column = |field: &str| {
-            let name = field.trim_matches('"');
-            name.chars().all(|c| c.is_alphanumeric() || c == '_') && !masked.contains_key(name)
-        };
-
-        // A body that cannot be split into words may read anything.
-        let Some(owned_words) = normalized_words(body) else { return true };
-        let words: Vec<&str> = owned_words.iter().map(String::as_str).collect();
-
-        // Scan the words from left to right. Each arm either decides, or skips words that are known
-        // to be harmless and continues with those `after` them.
-        let mut remaining = words.as_slice();
-        loop {
-            remaining = match remaining {
-                [] => return false,
-                // Returning the row is not a read.
-                ["return", row, ";", after @ ..] if is_old_or_new(row) => after,
-                ["return", "coalesce", "(", "new", ",", "old", ")", ";", after @ ..] => after,
-                // `OLD.field` and `NEW.field` are harmless if the field is not masked.
-                [row, ".", field, after @ ..]
-                    if is_old_or_new(row) && is_unmasked_column(field) =>
-                {
-                    after
-                }
-                // Any other use of the row counts as a read. So does a name such as `$1`, which
-                // could refer to the row.
-                [word, ..] if is_old_or_new(word) || is_numbered_or_escaped_name(word) => {
-                    return true;
-                }
-                [_, after @ ..] => after,
-            };
-        }
-    }
-}
-
-/// Returns true if a word could name a variable in another way: by its number, or with escapes.
-fn is_numbered_or_escaped_name(word: &str) -> bool {
-    word.get(1..).is_some_and(|rest| {
-        rest.starts_with("&\"") || word.starts_with('$') && rest.parse::<u32>().is_ok()
-    })
 }

@@ -4,6 +4,7 @@ mod dry_run;
 mod guesses;
 mod locks;
 pub(crate) mod row_images;
+mod trigger_rows;
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -29,6 +29,8 @@ pub struct SamplePlan {
     pub assigned: ColumnsByTable,
     /// The columns on whose real values its rows and their new values may depend.
     pub sources: ColumnsByTable,
+    /// A query on the system catalogs for further sources, which the conditions of triggers read. A row has a table and a column.
+    pub condition_sources_query: String,
 }
 
 /// Plans the sample of a statement whose dry run has `scope`. Returns `None` if the database has no row images.
@@ -46,17 +48,18 @@ pub fn plan_sample(
         return None;
     }
 
-    let mut plan = SamplePlan::default();
+    let mut plan = SamplePlan {
+        condition_sources_query: scope.condition_reads_sql(),
+        ..SamplePlan::default()
+    };
     for write in &facts.writes {
         for table in with_descendants(write.oid, catalog) {
             plan.assigned.entry(qualified_name(table)).or_default().extend(write.columns.clone());
         }
     }
 
-    // The scope also has the reads of functions. Those of triggers are the same for any other write.
-    let calls_function = facts.functions.iter().any(|name| is_user_function(name, catalog));
-    let reads = if calls_function { &scope.reads } else { &facts.reads };
-    for read in reads.iter().chain(&scope.key_reads) {
+    // A trigger can change any value of a row, skip the row, or add others.
+    for read in facts.reads.iter().chain(&scope.key_reads).chain(&scope.code_reads) {
         let mut columns = read.columns.clone();
         if let Some(relation) = catalog.relation_by_oid(read.oid)
             && !matches_masked_values
@@ -71,15 +74,6 @@ pub fn plan_sample(
         plan.sources.entry(format!("{}.{}", read.schema, read.name)).or_default().extend(columns);
     }
     Some(plan)
-}
-
-/// Returns true if a statement can call a function of this name that is neither built in nor a trigger.
-fn is_user_function(name: &str, catalog: &Catalog) -> bool {
-    let (schema, short_name) = name.split_once('.').unwrap_or_default();
-    let mut overloads = catalog.functions_named(short_name).filter(|it| it.schema == schema);
-
-    schema != "pg_catalog"
-        && overloads.any(|function| !catalog.implicit_code().is_trigger_function(function.oid))
 }
 
 fn with_descendants(oid: u32, catalog: &Catalog) -> impl Iterator<Item = &Relation> {

@@ -215,7 +215,7 @@ impl<'a> CallPlanner<'a> {
         ))
     }
 
-    /// Refuses a sample unless the principal could have read what its statement has read.
+    /// Refuses a sample unless the principal could have read what its statement and its triggers have read.
     fn check_sources(&self, sources: &ColumnsByTable) -> Result<(), Denial> {
         for (name, columns) in sources {
             let is_named = |it: &&Relation| format!("{}.{}", it.schema, it.name) == *name;
@@ -225,7 +225,7 @@ impl<'a> CallPlanner<'a> {
             if !is_known || !relations.all(|relation| self.sees_unmasked(relation, columns)) {
                 return Err(Denial {
                     reason: format!(
-                        "the statement reads data of {name} that is masked or closed for you, and its sample would reveal that"
+                        "the statement or one of its triggers reads data of {name} that is masked or closed for you, and its sample would reveal that"
                     ),
                     next_step: "decide on its row counts, or leave it to an approver who may read that data".to_owned(),
                 });

@@ -7,7 +7,7 @@ use std::mem;
 use std::time::Duration;
 
 use writ_edge_postgres::gate::approval_support::{DryRunRequest, SamplePlan};
-use writ_model::row_images::{Sample, SampleOutcome, SampledTable};
+use writ_model::row_images::{ColumnsByTable, Sample, SampleOutcome, SampledTable};
 use writ_model::text::format_thousands;
 use writ_model::{BindingDigest, JointDigest};
 
@@ -98,13 +98,17 @@ impl<'a> Sampler<'a> {
     /// Reads the sample, after the statement and before its rollback.
     pub(super) async fn take(&mut self, dry_run: &mut UpstreamConnection) {
         self.step = match mem::replace(&mut self.step, Step::Ended(None)) {
-            Step::Capturing { store, id, plan } => match read_sample(dry_run, id, plan).await {
-                Ok((sample, _)) if sample.tables.is_empty() && sample.undo_obstacle.is_none() => {
-                    Step::Ended(None)
+            Step::Capturing { mut store, id, plan } => {
+                match read_sample(dry_run, &mut store, id, plan).await {
+                    Ok((sample, _))
+                        if sample.tables.is_empty() && sample.undo_obstacle.is_none() =>
+                    {
+                        Step::Ended(None)
+                    }
+                    Ok((sample, images)) => Step::Taken { store, sample, images },
+                    Err(error) => Step::failed(&error),
                 }
-                Ok((sample, images)) => Step::Taken { store, sample, images },
-                Err(error) => Step::failed(&error),
-            },
+            }
             other => other,
         };
     }
@@ -133,6 +137,7 @@ impl<'a> Sampler<'a> {
 /// Returns the description of the sample, and its images as JSON.
 async fn read_sample(
     dry_run: &mut UpstreamConnection,
+    store: &mut UpstreamConnection,
     id: String,
     plan: &SamplePlan,
 ) -> Result<(Sample, Vec<u8>), PostgresReadError> {
@@ -150,7 +155,24 @@ async fn read_sample(
     }
 
     let undo_obstacle = obstacle.map(|it| String::from_utf8_lossy(&it).into_owned());
-    Ok((Sample { id, tables, sources: plan.sources.clone(), undo_obstacle }, images))
+    let sources = read_sources(store, plan).await?;
+    Ok((Sample { id, tables, sources, undo_obstacle }, images))
+}
+
+/// Returns the planned sources of a sample, with the columns that the conditions of its triggers read.
+async fn read_sources(
+    store: &mut UpstreamConnection,
+    plan: &SamplePlan,
+) -> Result<ColumnsByTable, PostgresReadError> {
+    let mut sources = plan.sources.clone();
+    for row in run_query(store, &plan.condition_sources_query).await? {
+        let [Some(table), Some(column)] = row.as_slice() else {
+            return Err(PostgresReadError::Shape);
+        };
+        let columns = sources.entry(String::from_utf8_lossy(table).into_owned()).or_default();
+        columns.insert(String::from_utf8_lossy(column).into_owned());
+    }
+    Ok(sources)
 }
 
 /// The images are a bind value, so that they appear neither in `pg_stat_activity` nor in the log of a failed statement.
