@@ -45,6 +45,11 @@ impl LoginKey {
         hex::encode(self.seed)
     }
 
+    /// Returns the fingerprint that the key's owner reads out to have the key confirmed.
+    pub(crate) fn fingerprint(&self) -> String {
+        writ_model::config::login_key_fingerprint(self.pair.public_key().as_ref())
+    }
+
     fn sign_login_proof(&self, principal: &str) -> Result<String> {
         let principal = principal.parse::<PrincipalId>();
         let principal = principal.map_err(|error| Failure::usage(error.to_string()))?;

@@ -19,7 +19,7 @@ const PROOF_LIFETIME_SECONDS: i64 = 60;
 pub enum ProofPurpose {
     /// Logging in from a user's machine.
     Login,
-    /// Creating an invitation from a control plane host.
+    /// Inviting a user, or confirming their login key, from a control plane host.
     ControlPlaneMachine,
     /// Making a backup from a control plane host.
     Backup,

@@ -53,6 +53,25 @@ pub(crate) enum IdentitiesCommand {
         #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
         valid: Option<u64>,
     },
+    /// Confirm that an invited user, and not the inviter, has the login key
+    ///
+    /// Until then, the inviter and the user count as one person in approvals. Ask the user to read out the fingerprint
+    /// from `writ whoami` or the console, in person or in a call. Do not take it from the inviter.
+    ///
+    /// An administrator other than the inviter confirms the key. While there is none, use --local.
+    Confirm {
+        /// User whose key it is, such as user:dana
+        id: String,
+        /// Fingerprint that the user has read out
+        #[arg(long)]
+        fingerprint: String,
+        /// Use the keys of this control plane machine instead of a login; evidence packs report this
+        #[arg(long)]
+        local: bool,
+        /// Configuration file of this control plane node [default: /etc/writ/control-plane.toml]
+        #[arg(long, value_name = "FILE", requires = "local")]
+        config: Option<PathBuf>,
+    },
     /// Run an account review: keep or disable each account, and sign off
     ///
     /// To review the members of groups, use `writ reviews`.

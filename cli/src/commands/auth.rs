@@ -40,6 +40,7 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         _ => settings.clone(),
     };
 
+    let is_invited = invitation.is_some();
     let (saved_login, name, expires_at) = authenticate(settings, login, invitation).await?;
 
     // Only one process at a time may change the saved login.
@@ -64,7 +65,44 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         let until = format_time(expires_at);
         crate::output::say!("You are {name}. The token is valid until {until}.");
     }
+
+    if is_invited
+        && let Ok(mut admin) = client::connect(&saved_settings).await
+        && let Ok(caller) = admin.who_am_i(v1::Empty {}).await
+        && let Some(key) = OwnKey::find(&saved_settings, caller.get_ref())
+    {
+        key.print_advice(&name);
+    }
     Ok(CommandOutcome::Done)
+}
+
+/// The login key that this machine has for the caller.
+struct OwnKey {
+    /// Computed from the key itself. The control plane also knows keys that somebody else has.
+    fingerprint: String,
+    is_confirmed: bool,
+}
+
+impl OwnKey {
+    fn find(settings: &ClientSettings, caller: &v1::WhoAmIReply) -> Option<Self> {
+        let (principal, key) = settings.principal_and_key()?;
+        if principal != caller.principal.as_ref()?.id {
+            return None;
+        }
+
+        let fingerprint = LoginKey::from_hex(key).ok()?.fingerprint();
+        let is_confirmed = !caller.unconfirmed_keys.contains(&fingerprint);
+        Some(Self { fingerprint, is_confirmed })
+    }
+
+    fn print_advice(&self, user: &str) {
+        if !self.is_confirmed {
+            print_note(&format!(
+                "note: this key is unconfirmed, so you and your inviter count as one person in approvals. Read out its fingerprint to another administrator, who runs: writ identities confirm {user} --fingerprint {}",
+                self.fingerprint
+            ));
+        }
+    }
 }
 
 /// Logs in with the first method that applies: an invitation, a token that the user gave, this
@@ -153,7 +191,7 @@ fn saved_login_from_key(
     key: String,
     reply: v1::LogInReply,
 ) -> (SavedLogin, String, i64) {
-    let v1::LogInReply { principal, token, expires_at_micros } = reply;
+    let v1::LogInReply { principal, token, expires_at_micros, key_fingerprint: _ } = reply;
     let name = principal.clone();
     let stored =
         SavedLogin { token: Some(token), principal: Some(principal), key: Some(key), ..place };
@@ -271,6 +309,7 @@ pub(crate) async fn whoami(
     database: Option<String>,
 ) -> Result<CommandOutcome> {
     let caller = client::connect(settings).await?.who_am_i(v1::Empty {}).await?.into_inner();
+    let key = OwnKey::find(settings, &caller);
     let principal = caller.principal.unwrap_or_default();
     let expires_at = caller.token_expires_at_micros;
 
@@ -297,6 +336,12 @@ pub(crate) async fn whoami(
         ("Token expires", "token_expires_at"),
     ];
 
+    if let Some(key) = &key {
+        value["key_fingerprint"] = json!(key.fingerprint);
+        value["key_status"] = json!(if key.is_confirmed { "confirmed" } else { "unconfirmed" });
+        fields.extend([("Login key", "key_fingerprint"), ("Key status", "key_status")]);
+    }
+
     // The database role is read from a session with the database.
     if let Some(database) = database {
         let credentials = token_exchange::for_database(settings, &database).await?;
@@ -310,6 +355,9 @@ pub(crate) async fn whoami(
     }
 
     print_object(settings.format, &fields, &value);
+    if let Some(key) = key {
+        key.print_advice(&principal.id);
+    }
     Ok(CommandOutcome::Done)
 }
 

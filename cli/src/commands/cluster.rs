@@ -99,7 +99,7 @@ pub(crate) fn describe_two_admin_rule(enabled: bool) -> &'static str {
     match enabled {
         true => "the two-administrator rule is on",
         false => {
-            "the two-administrator rule is off; it turns on when a further administrator logs in"
+            "the two-administrator rule is off; it turns on when a further administrator logs in with single sign-on, or has a confirmed key"
         }
     }
 }

@@ -7,11 +7,11 @@ use writ_proto::v1::command::Command;
 use super::databases::print_submit_result;
 use super::{edges, passwords};
 use crate::args::IdentitiesCommand;
-use crate::client;
 use crate::failure::{CommandOutcome, Result};
 use crate::output::{OutputFormat, print_result, print_rows};
 use crate::settings::ClientSettings;
 use crate::setup::token::IssuedToken;
+use crate::{client, planes};
 
 /// Prints the invitation alone on standard output, so that a script can capture it. The
 /// instructions go to standard error.
@@ -35,13 +35,13 @@ pub(crate) async fn run(
     settings: &ClientSettings,
     command: IdentitiesCommand,
 ) -> Result<CommandOutcome> {
-    let mut admin = client::connect(settings).await?;
+    let mut admin = connect(settings, &command).await?;
 
     // Each arm either returns, or yields a change and the message that reports its success.
     let (message, change) = match command {
         IdentitiesCommand::List => {
             let reply = admin.list_identities(v1::Empty {}).await?.into_inner();
-            print_identities(settings, reply.principals, reply.withheld);
+            print_identities(settings, reply);
             return Ok(CommandOutcome::Done);
         }
         IdentitiesCommand::Add { id, name, groups, on_behalf_of } => {
@@ -77,6 +77,12 @@ pub(crate) async fn run(
             print_invitation(settings.format, settings, reply);
             return Ok(CommandOutcome::Done);
         }
+        IdentitiesCommand::Confirm { id, fingerprint, .. } => {
+            let message = format!("the login key of {id} is confirmed");
+            let request = v1::ConfirmLoginKeyRequest { principal: id, fingerprint };
+            let reply = admin.confirm_login_key(request).await?.into_inner();
+            return print_submit_result(settings, &message, reply);
+        }
         IdentitiesCommand::Review { answers } => {
             return super::account_reviews::run(settings, answers.as_deref()).await;
         }
@@ -87,21 +93,38 @@ pub(crate) async fn run(
     print_submit_result(settings, &message, reply)
 }
 
-/// Prints the principals, and a note for each group membership that is not in effect yet.
-fn print_identities(
+/// Connects with the user's login, or with this machine's keys if `command` asks for that.
+async fn connect(
     settings: &ClientSettings,
-    principals: Vec<v1::Principal>,
-    withheld: Vec<v1::WithheldMembership>,
-) {
-    let rows: Vec<Value> = principals.into_iter().map(principal_row).collect();
+    command: &IdentitiesCommand,
+) -> Result<client::AdminClient> {
+    let IdentitiesCommand::Confirm { id, local: true, config, .. } = command else {
+        return client::connect(settings).await;
+    };
+    let config = planes::load_given_or_default_path(config.as_deref())?;
+    client::connect(&planes::key_access_client_settings(&config, id)?).await
+}
+
+/// Prints the principals, and a note for each group membership that is not in effect yet.
+fn print_identities(settings: &ClientSettings, reply: v1::ListIdentitiesReply) {
+    let v1::ListIdentitiesReply { principals, groups: _, withheld, unconfirmed } = reply;
+    let rows: Vec<Value> =
+        principals.into_iter().map(|it| principal_row(it, &unconfirmed)).collect();
     let columns = [
         ("WHO", "id"),
         ("NAME", "display_name"),
         ("GROUPS", "groups"),
         ("ON BEHALF OF", "on_behalf_of"),
         ("DISABLED", "disabled"),
+        ("LOGIN KEY", "login_key"),
     ];
     print_rows(settings.format, &columns, &rows, "no identities yet");
+
+    if !unconfirmed.is_empty() {
+        crate::output::print_note(
+            "note: in approvals, a user with an unconfirmed key and the inviter count as one person. See `writ identities confirm --help`.",
+        );
+    }
 
     for v1::WithheldMembership { user, group } in withheld {
         crate::output::print_note(&format!(
@@ -127,11 +150,12 @@ async fn disable(
     print_submit_result(settings, &what, reply)
 }
 
-fn principal_row(principal: v1::Principal) -> Value {
+fn principal_row(principal: v1::Principal, unconfirmed: &[String]) -> Value {
+    let login_key = if unconfirmed.contains(&principal.id) { "unconfirmed" } else { "" };
     let groups = principal.shown_groups(crate::output::now_micros());
     let v1::Principal { id, display_name, on_behalf_of, disabled, .. } = principal;
     json!({
         "id": id, "display_name": display_name, "groups": groups,
-        "on_behalf_of": on_behalf_of, "disabled": disabled,
+        "on_behalf_of": on_behalf_of, "disabled": disabled, "login_key": login_key,
     })
 }

@@ -263,6 +263,13 @@ pub(super) fn check_manual_recovery_needed(report: &mut Report, status: &v1::Clu
         report.warn("login keys", format!("the login key of {user} expires {expiry}"), fix);
     }
 
+    for user in &status.unconfirmed_approvers {
+        let fix = format!(
+            "Ask that person for the fingerprint in `writ whoami`. An administrator other than the inviter then runs `writ identities confirm {user} --fingerprint FINGERPRINT`."
+        );
+        report.warn("login keys", format!("a login key of {user} is unconfirmed"), fix);
+    }
+
     if status.two_administrators && status.administrators < 2 {
         let fix = "On a control plane machine, run `writ cluster recover USER` to invite the other one again, or `writ cluster recover --single-administrator`.";
         report.fail(

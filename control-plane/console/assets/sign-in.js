@@ -24,13 +24,15 @@
     });
   }
 
-  // Starts a session, and returns its principal.
-  async function send(credential) {
-    const response = await fetch("/login/key", { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(credential) });
+  async function post(path, body) {
+    const response = await fetch(path, { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body) });
     const reply = await response.json().catch(() => ({ error: "The console did not answer. Try again." }));
     if (reply.error) throw new Error(reply.error);
-    return reply.principal;
+    return reply;
   }
+
+  // Starts a session, and returns its principal.
+  const send = async (credential) => (await post("/login/key", credential)).principal;
 
   async function acceptInvitation(invitation) {
     // An invitation works once, so anything that this browser cannot do must fail before it is used.
@@ -84,16 +86,45 @@
 
   const form = document.getElementById("invitation");
   if (!form) return;
+  const field = form.elements.invitation;
+  const button = form.querySelector("button");
+  const account = document.getElementById("invited-account");
+  // The field also takes the whole link.
+  const enteredInvitation = () => field.value.split("#").at(-1).trim();
+  // The invitation whose account the page shows. No other one can be accepted.
+  let namedInvitation = null;
+
+  async function nameAccount() {
+    const invitation = enteredInvitation();
+    const reply = await post("/login/invited", { invitation });
+    if (invitation === enteredInvitation()) {
+      const [name, issuer] = [reply.principal, reply.issued_by].map((id) => id.replace(/^user:/, ""));
+      const strong = Object.assign(document.createElement("strong"), { textContent: name });
+      account.replaceChildren("This invitation is for the account ", strong, `, and was issued by ${issuer}. Accept it only if that account is yours.`);
+      account.hidden = false;
+      namedInvitation = invitation;
+    }
+    button.disabled = false;
+  }
+
   function readInvitationFromAddress() {
     if (!location.hash || location.hash === "#main") return;
-    form.elements.invitation.value = location.hash.slice(1);
+    field.value = location.hash.slice(1);
     history.replaceState(null, "", location.pathname);
+    account.hidden = true;
+    attempt(button, nameAccount);
   }
   addEventListener("hashchange", readInvitationFromAddress);
   readInvitationFromAddress();
+
+  field.oninput = (event) => {
+    account.hidden = true;
+    // A typed invitation is looked up when the form is submitted, and not for each letter.
+    if (event.inputType === "insertFromPaste") attempt(button, nameAccount);
+  };
   form.onsubmit = (event) => {
     event.preventDefault();
-    // The field also takes the whole link.
-    attempt(form.querySelector("button"), () => acceptInvitation(form.elements.invitation.value.split("#").at(-1)));
+    const isNamed = !account.hidden && namedInvitation === enteredInvitation();
+    attempt(button, isNamed ? () => acceptInvitation(namedInvitation) : nameAccount);
   };
 })();

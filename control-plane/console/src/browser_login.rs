@@ -18,12 +18,14 @@ use serde_json::json;
 use tonic::Code;
 use writ_proto::v1;
 
+use crate::session::BrowserSession;
 use crate::view::Page;
 use crate::view::text::PrincipalName;
 use crate::{Console, assets};
 
 /// The page that accepts an invitation.
 pub(crate) const INVITATION_PATH: &str = "/login/invitation";
+const INVALID_INVITATION: &str = "This invitation is no longer valid.";
 /// The maximum size of a request, in bytes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
@@ -37,9 +39,18 @@ enum BrowserCredential {
     Proof { principal: String, proof: String },
 }
 
-/// Returns the route that the script calls. It has no session yet, so it cannot have a CSRF token.
+/// The script's request for the name of an invited account.
+#[derive(Deserialize)]
+struct InvitationQuery {
+    invitation: String,
+}
+
+/// Returns the routes that the script calls. It has no session yet, so it cannot have a CSRF token.
 pub(crate) fn routes() -> Router<Arc<Console>> {
-    Router::new().route("/login/key", post(sign_in)).layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+    Router::new()
+        .route("/login/key", post(sign_in))
+        .route("/login/invited", post(describe_invitation))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
 }
 
 /// Returns the address of an invitation. A browser does not send the fragment, so no log and no link preview gets the secret.
@@ -72,6 +83,7 @@ pub(crate) async fn show_invitation_form(
             p.muted { "Accept only an invitation from your administrator, on a computer that you do not share. This browser can then sign you in, until you have not done so for two or three months." }
             form #invitation .stack method="dialog" {
                 .field { label for="secret" { "Invitation" } input #secret name="invitation" type="password" required autocomplete="off"; }
+                p #invited-account .notice.info role="status" hidden {}
                 button.primary { "Accept and sign in" }
             }
             noscript { p.notice.warning { "This page needs JavaScript. Or accept the invitation with " code { "writ join" } "." } }
@@ -79,6 +91,34 @@ pub(crate) async fn show_invitation_form(
         }
     };
     Page::new("Accept your invitation", content)
+}
+
+/// Names the account that an invitation is for, so that nobody is led to work in the sender's account.
+async fn describe_invitation(
+    State(console): State<Arc<Console>>,
+    Json(query): Json<InvitationQuery>,
+) -> Response {
+    let invitation = writ_node::token_secret(&query.invitation).to_owned();
+    let request = v1::ShowInvitationRequest { invitation };
+    match console.control_plane_client("").show_invitation(request).await {
+        Ok(reply) => {
+            let v1::ShowInvitationReply { principal, issued_by } = reply.into_inner();
+            Json(json!({ "principal": principal, "issued_by": issued_by })).into_response()
+        }
+        Err(status) => failed_call(status, INVALID_INVITATION),
+    }
+}
+
+/// Renders the fingerprint of the key with which `session` began, while that key is among the `unconfirmed` ones.
+pub(crate) fn render_unconfirmed_key(session: &BrowserSession, unconfirmed: &[String]) -> Html {
+    html! {
+        @if unconfirmed.contains(&session.key_fingerprint) {
+            p #unconfirmed-key .notice.info {
+                "This browser's login key is unconfirmed, so you and your inviter count as one person in approvals. "
+                "Read out its fingerprint to another administrator: " code { (session.key_fingerprint) }
+            }
+        }
+    }
 }
 
 /// Starts a session for a browser that presents an invitation or proves that it has a login key.
@@ -104,7 +144,7 @@ async fn sign_in(
                 public_key: URL_SAFE_NO_PAD.decode(public_key).unwrap_or_default(),
             };
             let reply = client.use_invitation(request).await;
-            (reply, "This invitation is no longer valid.")
+            (reply, INVALID_INVITATION)
         }
         BrowserCredential::Proof { principal, proof } => {
             let reply = client.log_in(v1::LogInRequest { principal, proof }).await;
@@ -119,16 +159,19 @@ async fn sign_in(
             let cookie = console.start_session_without_provider(&headers, login);
             ([(header::SET_COOKIE, cookie)], body).into_response()
         }
-        Err(status) if status.code() == Code::Unauthenticated => {
-            let message =
-                format!("{message_if_rejected} Ask an administrator for a new invitation.");
-            refusal(StatusCode::UNAUTHORIZED, &message)
-        }
-        Err(status) => {
-            let error = crate::error::PageError::from(status);
-            refusal(error.status, &format!("{}: {}", error.title, error.message))
-        }
+        Err(status) => failed_call(status, message_if_rejected),
     }
+}
+
+/// Returns the script's reply for a call that failed with `status`.
+fn failed_call(status: tonic::Status, message_if_rejected: &str) -> Response {
+    if status.code() == Code::Unauthenticated {
+        let message = format!("{message_if_rejected} Ask an administrator for a new invitation.");
+        return refusal(StatusCode::UNAUTHORIZED, &message);
+    }
+
+    let error = crate::error::PageError::from(status);
+    refusal(error.status, &format!("{}: {}", error.title, error.message))
 }
 
 /// Returns an error reply for the sign-in page's script.

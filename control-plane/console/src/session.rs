@@ -48,6 +48,8 @@ pub(crate) struct BrowserSession {
     pub(crate) principal: String,
     /// The identity provider of the login. Empty after a sign-in with a link or a login key.
     pub(crate) provider: String,
+    /// The fingerprint of this browser's login key. Empty after any other sign-in.
+    pub(crate) key_fingerprint: String,
     /// The token that every form of this session must contain.
     pub(crate) csrf: String,
     /// Not a time of the system clock, which can go back.
@@ -121,6 +123,16 @@ impl Console {
         login: v1::FederatedLoginReply,
         provider: String,
     ) -> String {
+        self.store_session(headers, login, provider, String::new())
+    }
+
+    fn store_session(
+        &self,
+        headers: &HeaderMap,
+        login: v1::FederatedLoginReply,
+        provider: String,
+        key_fingerprint: String,
+    ) -> String {
         let id = self.random_secret();
         let now = self.now();
 
@@ -136,6 +148,7 @@ impl Console {
         let session = BrowserSession {
             principal: login.principal.clone(),
             provider,
+            key_fingerprint,
             csrf,
             started_at: Instant::now(),
             tokens: Arc::new(SessionTokens::new(login, now).into()),
@@ -169,11 +182,11 @@ impl Console {
     pub(crate) fn start_session_without_provider(
         &self,
         headers: &HeaderMap,
-        v1::LogInReply { principal, token, expires_at_micros }: v1::LogInReply,
+        v1::LogInReply { principal, token, expires_at_micros, key_fingerprint }: v1::LogInReply,
     ) -> String {
         let login =
             v1::FederatedLoginReply { principal, token, expires_at_micros, ..Default::default() };
-        self.start_session(headers, login, String::new())
+        self.store_session(headers, login, String::new(), key_fingerprint)
     }
 
     fn session_key(&self, headers: &HeaderMap) -> Option<[u8; 32]> {

@@ -77,6 +77,8 @@ pub(crate) struct SignedInUser {
     pub(crate) console: Arc<Console>,
     pub(crate) session: Arc<BrowserSession>,
     pub(crate) principal: v1::Principal,
+    /// The fingerprints of the user's unconfirmed login keys.
+    pub(crate) unconfirmed_keys: Vec<String>,
     token: String,
 }
 
@@ -94,8 +96,9 @@ impl SignedInUser {
         if reply.as_ref().is_err_and(|status| status.code() == tonic::Code::Unauthenticated) {
             console.end_session(headers);
         }
-        let principal = reply?.into_inner().principal.unwrap_or_default();
-        Ok(Self { console: Arc::clone(console), session, principal, token })
+        let v1::WhoAmIReply { principal, unconfirmed_keys, .. } = reply?.into_inner();
+        let principal = principal.unwrap_or_default();
+        Ok(Self { console: Arc::clone(console), session, principal, unconfirmed_keys, token })
     }
 
     pub(crate) fn control_plane_client(&self) -> ControlPlaneClient {

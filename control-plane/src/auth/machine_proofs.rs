@@ -17,7 +17,8 @@ use crate::start_error::StartError;
 const PLACEHOLDER_PRINCIPAL: &str = "service:backup";
 
 /// Returns a proof that the caller can read the keys under `data_dir`, and so is on the control
-/// plane's machine. The proof authorizes an invitation of `invited`, which the log records.
+/// plane's machine. The proof authorizes an invitation of `invited`, or the confirmation of that user's key.
+/// The log records both.
 pub fn sign_user_invitation_proof(
     data_dir: &Path,
     invited: &PrincipalId,

@@ -93,6 +93,7 @@ impl AdminService for AdminRpcs {
     ) -> Result<Response<v1::WhoAmIReply>, Status> {
         let caller = auth::caller(&request)?;
         Ok(Response::new(v1::WhoAmIReply {
+            unconfirmed_keys: self.unconfirmed_keys(&caller),
             lake_address: self
                 .local
                 .lake_public_address
@@ -143,6 +144,20 @@ impl AdminService for AdminRpcs {
         request: Request<v1::InviteRequest>,
     ) -> Result<Response<v1::InviteReply>, Status> {
         self.invite_person(request).await.map(Response::new)
+    }
+
+    async fn confirm_login_key(
+        &self,
+        request: Request<v1::ConfirmLoginKeyRequest>,
+    ) -> Result<Response<v1::SubmitReply>, Status> {
+        self.confirm_key(request).await.map(Response::new)
+    }
+
+    async fn show_invitation(
+        &self,
+        request: Request<v1::ShowInvitationRequest>,
+    ) -> Result<Response<v1::ShowInvitationReply>, Status> {
+        self.describe_invitation(&request.get_ref().invitation).map(Response::new)
     }
 
     async fn use_invitation(
@@ -491,7 +506,10 @@ impl AdminService for AdminRpcs {
         let withheld = state.withheld_memberships().into_iter().map(|(user, group)| {
             v1::WithheldMembership { user: user.to_string(), group: group.to_string() }
         });
+        let at = self.leader.log_time();
+        let unconfirmed = state.principals.keys().filter(|id| state.has_unconfirmed_key(id, at));
         Ok(Response::new(v1::ListIdentitiesReply {
+            unconfirmed: convert::to_strings(unconfirmed),
             withheld: withheld.collect(),
             principals,
             groups: convert::to_strings(state.groups.iter()),

@@ -1,13 +1,20 @@
 //! Describes the cluster: its status, and the address that new machines use.
 
 use openraft::type_config::async_runtime::WatchReceiver;
-use writ_control_core::restore;
+use writ_control_core::{ControlState, GROUP_ADMINS, GROUP_DBA, restore};
+use writ_model::Timestamp;
 use writ_proto::v1;
 
 use crate::event_shipper::ShippingStatus;
 use crate::grpc::admin_handler::AdminHandler;
 use crate::raft::cluster_view::{ReplicationProgress, replication_progress};
 use crate::rotation;
+
+fn unconfirmed_approvers(state: &ControlState, at: Timestamp) -> Vec<String> {
+    let unconfirmed = state.principals.keys().filter(|id| state.has_unconfirmed_key(id, at));
+    let approvers = unconfirmed.filter(|id| state.is_member(id, &[GROUP_ADMINS, GROUP_DBA]));
+    approvers.map(ToString::to_string).collect()
+}
 
 impl AdminHandler {
     /// Returns this node's view of the cluster. `is_led` is false if no leader could be reached.
@@ -84,6 +91,7 @@ impl AdminHandler {
             clock_set_back_at_micros: set_back.map_or(0, |it| it.to.0),
             clock_set_back_ms: set_back.map_or(0, |it| it.step().0),
             expiring_logins,
+            unconfirmed_approvers: unconfirmed_approvers(&state, self.leader.log_time()),
             last_backup_micros: self.local.last_backup_micros(&self.leader),
             cluster: Some(self.local.cluster_address(&self.leader, &self.keys)),
             keys: Some(rotation::key_status(&self.leader, &self.keys, &self.fleet)),

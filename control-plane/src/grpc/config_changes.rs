@@ -67,10 +67,12 @@ fn request_status_error(
             possible_votes += 1;
         }
     }
-    let recovery_hint = if possible_votes < request.quorum as usize {
-        ". Too few administrators are left to approve it: run `writ cluster recover --single-administrator` on a control plane machine"
-    } else {
+    let recovery_hint = if possible_votes >= request.quorum as usize {
         ""
+    } else if state.admins_able_to_log_in(at).any(|admin| state.has_unconfirmed_key(admin, at)) {
+        ". An administrator's login key must be confirmed first: see `writ identities list`"
+    } else {
+        ". Too few administrators are left to approve it: run `writ cluster recover --single-administrator` on a control plane machine"
     };
 
     let message = format!(

@@ -2,8 +2,9 @@
 //! and that key logs the user in.
 
 use tonic::Status;
+use writ_control_core::identity::invitation::{Invitation, LoginKey};
 use writ_control_core::{ActorName, Command, EventHash, identity, invitation_name};
-use writ_model::config::TokenKey;
+use writ_model::config::{TokenKey, login_key_fingerprint};
 use writ_model::{DurationMs, PrincipalId};
 use writ_node::key_proof;
 use writ_node::key_proof::ProofPurpose;
@@ -12,8 +13,9 @@ use writ_proto::v1;
 
 use crate::auth;
 use crate::auth::RequestSender;
+use crate::auth::caller::Caller;
 use crate::convert::{parse_id, to_status};
-use crate::grpc::admin_handler::AdminHandler;
+use crate::grpc::admin_handler::{AdminHandler, outcome_to_submit_reply};
 use crate::pki::tokens::{TOKEN_LIFETIME_MAX, sign};
 
 /// Default lifetime of an invitation.
@@ -70,24 +72,74 @@ impl AdminHandler {
         })
     }
 
+    /// Names the account that an invitation is for, without using the invitation.
+    pub(crate) fn describe_invitation(
+        &self,
+        invitation: &str,
+    ) -> Result<v1::ShowInvitationReply, Status> {
+        let (_, known) = self.find_invitation(invitation)?;
+        let principal = known.principal.to_string();
+        Ok(v1::ShowInvitationReply { principal, issued_by: known.issued_by.to_string() })
+    }
+
+    fn find_invitation(&self, secret: &str) -> Result<(EventHash, Invitation), Status> {
+        let hash = EventHash::digest(secret.trim().as_bytes());
+        match self.leader.state().credentials.invitations.get(&hash) {
+            Some(known) => Ok((hash, known.clone())),
+            None => Err(Status::unauthenticated(
+                "the invitation is unknown or was already used; an administrator can issue a new one with `writ identities invite`",
+            )),
+        }
+    }
+
+    /// Confirms a login key, in the name of the caller or of a control plane machine.
+    pub(crate) async fn confirm_key(
+        &self,
+        request: tonic::Request<v1::ConfirmLoginKeyRequest>,
+    ) -> Result<v1::SubmitReply, Status> {
+        let v1::ConfirmLoginKeyRequest { principal, fingerprint } = request.get_ref().clone();
+        let id: PrincipalId = parse_id("principal", &principal)?;
+
+        let (actor, is_single_sign_on) = match request.extensions().get() {
+            Some(RequestSender::Machine(named)) if *named == id => (ActorName::System, false),
+            _ => {
+                let caller = auth::caller(&request)?;
+                (caller.actor_name(), caller.login_id().is_some())
+            }
+        };
+
+        let command =
+            identity::IdentityCommand::ConfirmLoginKey { id, fingerprint, is_single_sign_on };
+        let outcome = self.leader.submit(actor, command.into()).await.map_err(|e| to_status(&e))?;
+        Ok(outcome_to_submit_reply(&outcome))
+    }
+
+    /// Returns the fingerprints of the caller's unconfirmed login keys. A delegation's token learns none.
+    pub(crate) fn unconfirmed_keys(&self, caller: &Caller) -> Vec<String> {
+        if caller.delegation().is_some() {
+            return Vec::new();
+        }
+
+        let state = self.leader.state();
+        let at = self.leader.log_time();
+        let mut keys = state.valid_login_keys(caller.id(), at);
+        keys.retain(|key| !state.login_key_holders(caller.id(), key, at).is_empty());
+        keys.into_iter().map(LoginKey::fingerprint).collect()
+    }
+
     pub(crate) async fn redeem_invitation(
         &self,
         request: v1::UseInvitationRequest,
     ) -> Result<v1::LogInReply, Status> {
         let v1::UseInvitationRequest { invitation, public_key } = request;
-        let hash = EventHash::digest(invitation.trim().as_bytes());
-        let state = self.leader.state();
-        let known = state.credentials.invitations.get(&hash);
-        let principal = known.map(|known| known.principal.clone()).ok_or_else(|| {
-            Status::unauthenticated(
-                "the invitation is unknown or was already used; an administrator can issue a new one with `writ identities invite`",
-            )
-        })?;
+        let (hash, Invitation { principal, .. }) = self.find_invitation(&invitation)?;
+
+        let fingerprint = login_key_fingerprint(&public_key);
         let key = TokenKey { id: LOGIN_KEY_ID.to_owned(), ed25519_public: public_key };
         let by = ActorName::Principal(principal.clone());
         let command = Command::Identity(identity::IdentityCommand::UseInvitation { hash, key });
         self.leader.submit(by, command).await.map_err(|e| to_status(&e))?;
-        self.issue_login_token(&principal)
+        self.issue_login_token(&principal, fingerprint)
     }
 
     /// Logs a user in with a proof of their key. The login is logged, so that no node accepts the proof again.
@@ -105,23 +157,28 @@ impl AdminHandler {
             let keys = [login.key.clone()];
             key_proof::verify(&request.proof, ProofPurpose::Login, &principal, &keys, now).is_ok()
         });
-        let invitation = proven.map(|login| login.invitation).ok_or_else(|| {
+        let key = proven.ok_or_else(|| {
             Status::unauthenticated(format!(
                 "this machine has no valid login key for {principal}; ask an administrator for an invitation (`writ identities invite {principal}`)"
             ))
         })?;
 
+        let invitation = key.invitation;
         let proof = EventHash::digest(key_proof::signed_part(&request.proof).as_bytes());
         let command =
             Command::Identity(identity::IdentityCommand::UseLoginKey { invitation, proof });
         let submitted = self.leader.submit(ActorName::Principal(principal.clone()), command).await;
         submitted.map_err(|error| to_status(&error))?;
-        self.issue_login_token(&principal)
+        self.issue_login_token(&principal, key.fingerprint())
     }
 
     /// Issues a login token for the control plane. The user's other tokens derive from it and
     /// expire with it. It never outlasts the login key, which has at least 60 days left (C6).
-    fn issue_login_token(&self, principal: &PrincipalId) -> Result<v1::LogInReply, Status> {
+    fn issue_login_token(
+        &self,
+        principal: &PrincipalId,
+        key_fingerprint: String,
+    ) -> Result<v1::LogInReply, Status> {
         let now = self.leader.now();
         let state = self.leader.state();
         let actor = state
@@ -142,6 +199,7 @@ impl AdminHandler {
             principal: principal.to_string(),
             token,
             expires_at_micros: expires_at.0,
+            key_fingerprint,
         })
     }
 }

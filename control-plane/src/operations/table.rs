@@ -189,6 +189,8 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("Invite", TokenOrMachine(ControlPlaneMachine), ADMINS).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/invitations", "invite", "Invite a user."),
     ]),
+    admin_rpc("ConfirmLoginKey", TokenOrMachine(ControlPlaneMachine), ANY_GROUP).with_rate_limit(Changes),
+    admin_rpc("ShowInvitation", InMessage, NO_GROUPS),
     admin_rpc("UseInvitation", InMessage, NO_GROUPS),
     admin_rpc("LogIn", InMessage, NO_GROUPS),
     admin_rpc("ListProviders", Public, NO_GROUPS),

@@ -264,6 +264,15 @@ pub struct TokenKey {
     pub ed25519_public: Vec<u8>,
 }
 
+/// Returns the fingerprint of a login key, which its owner can read out: 96 bits of the public key's SHA-256.
+#[must_use]
+pub fn login_key_fingerprint(public_key: &[u8]) -> String {
+    let digest = Sha256::digest(public_key);
+    let (pairs, _) = digest.as_chunks::<2>();
+    let groups = pairs.iter().take(6).map(|pair| format!("{:04x}", u16::from_be_bytes(*pair)));
+    groups.collect::<Vec<_>>().join("-")
+}
+
 /// The complete configuration of one environment's edges.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EdgeConfig {

@@ -20,7 +20,7 @@ pub(super) type PrincipalMap = BTreeMap<PrincipalId, Principal>;
 pub(super) async fn fetch_identities(
     admin: &mut AdminClient,
 ) -> Result<(PrincipalMap, BTreeSet<String>)> {
-    let v1::ListIdentitiesReply { principals, groups, withheld: _ } =
+    let v1::ListIdentitiesReply { principals, groups, .. } =
         admin.list_identities(v1::Empty {}).await?.into_inner();
     let groups =
         groups.into_iter().chain(principals.iter().flat_map(|it| it.groups.clone())).collect();

@@ -36,6 +36,7 @@ const CONFIG_EVENT_KINDS: [(&str, &str, &str); 21] = [
     ("principal_disabled", "Account disabled", "/id"),
     ("principal_enabled", "Account enabled", "/id"),
     ("principal_groups_set", "Groups changed", "/id"),
+    ("login_key_confirmed", "Login key confirmed", "/id"),
     ("trust_added", "Single sign-on setting added", "/trust/kind"),
     ("trust_removed", "Single sign-on setting removed", ""),
     ("channel_set", "Channel saved", "/channel/name"),

@@ -55,6 +55,13 @@ pub enum IdentityCommand {
         invitation: EventHash,
         proof: EventHash,
     },
+    /// Confirms that the user `id` has the login key with `fingerprint`. `is_single_sign_on` is true if the caller's
+    /// token comes from an identity provider.
+    ConfirmLoginKey {
+        id: PrincipalId,
+        fingerprint: String,
+        is_single_sign_on: bool,
+    },
     /// Issues a token for an agent or a service that the caller is responsible for, or starts a
     /// delegation.
     IssueToken {

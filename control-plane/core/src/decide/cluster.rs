@@ -57,7 +57,7 @@ pub(super) fn decide(
             Ok(upgrade_format_level_event(state).into_iter().collect())
         }
         ClusterCommand::SetAdministratorRule { enabled } => {
-            administrator_rule::set_rule(state, actor, *enabled)
+            administrator_rule::set_rule(state, (actor, at), *enabled)
         }
         ClusterCommand::SetRuleOptions { open_groups, step_up } => {
             options::set_options(state, actor, open_groups.as_ref(), *step_up)

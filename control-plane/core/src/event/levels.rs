@@ -71,6 +71,7 @@ impl Event {
             | Self::InvitationWithdrawn { .. }
             | Self::InvitationUsed { .. }
             | Self::LoginKeyUsed { .. }
+            | Self::LoginKeyConfirmed { .. }
             | Self::TokenIssued { .. }
             | Self::TokenRevoked { .. }
             | Self::AccessReviewed { .. }

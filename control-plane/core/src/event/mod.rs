@@ -399,8 +399,15 @@ pub enum Event {
         hash: EventHash,
         key: TokenKey,
         expires_at: Timestamp,
-        /// False if another administrator issued the invitation alone, and the two-administrator rule is now on.
+        /// False if another person had the invitation, and so counts as a holder of the key.
         confirmed: bool,
+    },
+    /// The actor confirmed that the user `id` has the key that `invitation` registered. The system stands for a command
+    /// on a control plane machine.
+    LoginKeyConfirmed {
+        id: PrincipalId,
+        invitation: EventHash,
+        fingerprint: String,
     },
     /// A user logged in with the key that `invitation` registered. The key is now valid until `expires_at`.
     LoginKeyUsed {

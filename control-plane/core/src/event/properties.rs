@@ -149,6 +149,7 @@ impl Event {
             | Self::InvitationWithdrawn { .. }
             | Self::InvitationUsed { .. }
             | Self::LoginKeyUsed { .. }
+            | Self::LoginKeyConfirmed { .. }
             | Self::TokenIssued { .. }
             | Self::RunEnded { .. }
             | Self::LogRestored {}

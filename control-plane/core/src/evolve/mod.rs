@@ -109,6 +109,7 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         // These exist only for the audit trail, or were applied by an observer above.
         Event::SessionKilled { .. } | Event::LoginNameDiffered { .. } => {}
         Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
+        Event::LoginKeyConfirmed { .. } => {}
         Event::AdministratorChanged { .. } | Event::RunEnded { .. } => {}
         slack_events!() | review_events!() => {}
 

@@ -10,7 +10,7 @@ use crate::GROUP_ADMINS;
 use crate::types::actor::ActorName;
 use crate::types::identity::administrator_rule::BOOTSTRAP_USER;
 use crate::types::identity::delegations::IssuedDelegation;
-use crate::types::identity::holders::{ASSUMED_SESSION_LIFETIME, Holding, local_part};
+use crate::types::identity::holders::{ASSUMED_SESSION_LIFETIME, Credential, Holding, local_part};
 use crate::types::identity::invitation::{LOGIN_KEY_NOTICE, LoginKey};
 use crate::types::identity::tokens::OutstandingToken;
 
@@ -99,10 +99,38 @@ impl ControlState {
         &self,
         id: &PrincipalId,
         at: Timestamp,
-    ) -> impl Iterator<Item = &Holding> {
+    ) -> impl Iterator<Item = &Holding> + use<'_> {
         self.credentials.holders.for_owner(id).iter().filter(move |it| {
             it.expires_at.is_none_or(|ends| at < ends.plus(ASSUMED_SESSION_LIFETIME))
         })
+    }
+
+    /// Returns the other people who may have the login `key` of `id`. There are none once it is confirmed.
+    #[must_use]
+    pub fn login_key_holders(
+        &self,
+        id: &PrincipalId,
+        key: &LoginKey,
+        at: Timestamp,
+    ) -> Vec<&PrincipalId> {
+        let credential = Credential::LoginKey(key.invitation);
+        let holdings = self.active_credential_holdings(id, at);
+        holdings.filter(|it| it.credential == credential).map(|it| &it.holder).collect()
+    }
+
+    /// Returns true if an inviter could be acting as `id`.
+    #[must_use]
+    pub fn has_unconfirmed_key(&self, id: &PrincipalId, at: Timestamp) -> bool {
+        let mut holdings = self.active_credential_holdings(id, at);
+        holdings.any(|it| matches!(it.credential, Credential::LoginKey(_)))
+    }
+
+    /// Returns true for a person who is an administrator, has logged in, and has no unconfirmed key.
+    pub(crate) fn is_confirmed_administrator(&self, id: &PrincipalId, at: Timestamp) -> bool {
+        id.name() != BOOTSTRAP_USER
+            && (self.has_logged_in_with_sso(id) || self.credentials.keys.contains_key(id))
+            && self.is_member(id, &[GROUP_ADMINS])
+            && !self.has_unconfirmed_key(id, at)
     }
 
     /// Returns one sentence for each credential with which another person could be acting as `id`.
@@ -135,7 +163,7 @@ impl ControlState {
     }
 
     /// Returns `id`, the holders of its credentials, the holders of theirs, and so on.
-    fn transitive_holders<'s>(
+    pub(crate) fn transitive_holders<'s>(
         &'s self,
         id: &'s PrincipalId,
         at: Timestamp,

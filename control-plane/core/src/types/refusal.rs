@@ -31,7 +31,7 @@ pub enum Refusal {
     /// C4: this person may not vote on this request.
     #[error("{0} may not vote on this request: {1}")]
     NotAnApprover(String, &'static str),
-    /// This person may not close this alert, or decide on this membership.
+    /// This person may not close this alert, decide on this membership or confirm this login key.
     #[error("{0} may not do this: {1}")]
     NotAReviewer(String, String),
     /// Somebody other than this person tried to confirm a request.

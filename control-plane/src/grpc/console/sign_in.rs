@@ -108,6 +108,7 @@ impl AdminHandler {
             principal: link.user.to_string(),
             token: link.token.expose().clone(),
             expires_at_micros: link.token_expires_at.0,
+            key_fingerprint: String::new(),
         })
     }
 }

@@ -56,6 +56,7 @@ INSERT INTO kinds VALUES
     ('alerts-independent', 'exception', 'alerts'),
     ('unmasked-reads', 'review', 'access'),
     ('break-glass', 'review', 'account_changes'),
+    ('keys-confirmed-locally', 'review', 'account_changes'),
     ('rules-then-data', 'review', 'rule_changes'),
     ('by-hand', 'review', 'statements'),
     ('exempt-truncates', 'review', 'statements'),

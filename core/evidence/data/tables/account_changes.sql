@@ -1,6 +1,7 @@
 -- Account changes in the period, with author, old value and new value.
 CREATE TABLE account_changes AS
-SELECT time, event_seq, iif(kind = 'access_granted' AND said(payload, 'emergency') = TRUE, 'emergency_access', kind) AS kind, id AS subject, actor,
+SELECT time, event_seq, iif(kind = 'access_granted' AND said(payload, 'emergency') = TRUE, 'emergency_access', kind) AS kind,
+    iif(kind = 'invitation_issued', said(payload, 'principal'), id) AS subject, actor,
     CASE kind
         WHEN 'principal_groups_set' THEN coalesce((
             SELECT iif(kind = 'principal_added', said(payload, 'principal', 'groups'), said(payload, 'groups')) FROM events
@@ -19,6 +20,8 @@ SELECT time, event_seq, iif(kind = 'access_granted' AND said(payload, 'emergency
         WHEN 'principal_enabled' THEN 'enabled'
         WHEN 'access_granted' THEN said(payload, 'group') || ' under request ' || said(payload, 'request')
         WHEN 'password_set' THEN 'password ' || CAST(said(payload, 'number') AS INTEGER)
+        WHEN 'login_key_confirmed' THEN 'on a control plane machine'
+        WHEN 'invitation_issued' THEN 'on a control plane machine'
         ELSE ''
     END AS "after",
     -- The command that uses an approval of a change logs that use first, with the same time and actor.
@@ -26,6 +29,7 @@ SELECT time, event_seq, iif(kind = 'access_granted' AND said(payload, 'emergency
               ORDER BY n DESC LIMIT 1), '') AS approval_id
 FROM events e, settings
 WHERE time >= period_start
-  AND kind IN ('principal_added', 'principal_groups_set', 'principal_disabled', 'principal_enabled', 'password_set', 'password_removed',
-               'access_granted', 'access_revoked')
+  AND (kind IN ('principal_added', 'principal_groups_set', 'principal_disabled', 'principal_enabled', 'password_set', 'password_removed',
+                'access_granted', 'access_revoked')
+       OR kind IN ('login_key_confirmed', 'invitation_issued') AND actor = 'system')
 ORDER BY n;

@@ -42,6 +42,22 @@ pub(super) const EMERGENCY_USES: TestDefinition = TestDefinition {
     },
 };
 
+pub(super) const LOCALLY_CONFIRMED_KEYS: TestDefinition = TestDefinition {
+    id: "keys-confirmed-locally",
+    kind: TestKind::Review,
+    title: "Login keys confirmed on a control plane machine",
+    population: "account_changes",
+    count_sql: "SELECT count(*) AS cases FROM account_changes WHERE kind IN ('login_key_confirmed', 'invitation_issued')",
+    sql: "SELECT CAST(event_seq AS varchar) AS item FROM account_changes WHERE kind IN ('login_key_confirmed', 'invitation_issued')",
+    run: |tables| {
+        collect_findings(
+            &tables.account_changes,
+            |row| matches!(&*row.kind, "login_key_confirmed" | "invitation_issued"),
+            |row| Some(row.event_seq.to_string()),
+        )
+    },
+};
+
 pub(super) const RULES_THEN_DATA: TestDefinition = TestDefinition {
     id: "rules-then-data",
     kind: TestKind::Review,

@@ -461,6 +461,7 @@ pub const CHECKS: &[TestDefinition] = &[
     oversight::INDEPENDENT_CLOSURES,
     lists::UNMASKED_READS,
     lists::EMERGENCY_USES,
+    lists::LOCALLY_CONFIRMED_KEYS,
     lists::RULES_THEN_DATA,
     lists::MANUAL_CHANGES,
     lists::EXEMPT_TRUNCATES,

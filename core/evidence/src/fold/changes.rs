@@ -34,7 +34,7 @@ pub(super) fn change_rows(
         }
 
         // Events before the period are parsed too, because they set the accounts' earlier groups.
-        let account_change = parse_account_change(kind, &payload, &mut groups_by_account);
+        let account_change = parse_account_change(event, &payload, &mut groups_by_account);
         if event.at < settings.period_start {
             continue;
         }
@@ -116,11 +116,16 @@ fn is_emergency_access_grant(kind: &str, payload: &Value) -> bool {
 /// Returns the account that an event changes, with the old and the new value. Returns `None` for
 /// other events. Updates `groups_by_account`, because an event has only the new groups.
 fn parse_account_change(
-    kind: &str,
+    event: &TimedEvent,
     payload: &Value,
     groups_by_account: &mut HashMap<String, String>,
 ) -> Option<(String, String, String)> {
-    let id_path = if kind == "principal_added" { "/principal/id" } else { "/id" };
+    let kind = event.body.kind.as_str();
+    let id_path = match kind {
+        "principal_added" => "/principal/id",
+        "invitation_issued" => "/principal",
+        _ => "/id",
+    };
     let account = json_str_at(payload, id_path).to_owned();
 
     // An empty string stands for a value that does not exist before or after the change.
@@ -141,6 +146,10 @@ fn parse_account_change(
         "password_removed" => (describe_password(payload), String::new()),
         "access_granted" => (String::new(), describe_access(payload)),
         "access_revoked" => (describe_access(payload), String::new()),
+        // A key from such an invitation needs no confirmation.
+        "login_key_confirmed" | "invitation_issued" if event.body.actor == "system" => {
+            (String::new(), "on a control plane machine".to_owned())
+        }
         _ => return None,
     };
     Some((account, before, after))

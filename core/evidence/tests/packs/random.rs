@@ -151,6 +151,8 @@ fn random_other_event(dice: &mut Dice) -> (String, Value) {
         4..=6 => ("principal_enabled", json!({ "id": id })),
         7 => ("principal_groups_set", json!({"id": id, "groups": dice.pick_texts()})),
         8 => ("access_reviewed", json!({"accounts": [{"id": id}, {"id": dice.pick(PEOPLE)}]})),
+        9 if dice.one_in(3) => ("login_key_confirmed", json!({ "id": id })),
+        9 if dice.one_in(2) => ("invitation_issued", json!({ "principal": id })),
         9 => (dice.pick(&["password_set", "password_removed"]), json!({"id": id, "number": 2})),
         10 => (
             "node_enrolled",
@@ -175,7 +177,9 @@ fn random_other_event(dice: &mut Dice) -> (String, Value) {
 }
 
 fn append_event(dice: &mut Dice, lake: &mut Lake, (kind, payload): (String, Value)) {
-    lake.add_event(&kind, dice.pick(PEOPLE), payload);
+    let is_about_key = ["login_key_confirmed", "invitation_issued"].contains(&kind.as_str());
+    let actor = if is_about_key && dice.one_in(2) { "system" } else { dice.pick(PEOPLE) };
+    lake.add_event(&kind, actor, payload);
     let bytes = lake.records.last().and_then(|stored| stored.bytes.clone()).expect("a record");
     let body = writ_audit::Record::decode(&bytes).expect("a record").body;
     if dice.one_in(10) {

@@ -59,7 +59,7 @@ pub(crate) async fn show_principal(
         search: String::new(),
     };
     let access = home::describe_access(user.control_plane_client(), request).await;
-    let account_card = render_account(&user, principal).await;
+    let account_card = render_account(&user, principal, &identities.unconfirmed).await;
 
     // An id starts with the principal's kind, as in `user:dana`.
     let kind = id.split(':').next().unwrap_or_default();
@@ -122,7 +122,11 @@ fn render_database_access(id: &str, access: &v1::DescribeAccessReply, skip: u32)
 }
 
 /// Renders the card with the status of `principal`, and the actions that `user` may take on it.
-async fn render_account(user: &SignedInUser, principal: &v1::Principal) -> Html {
+async fn render_account(
+    user: &SignedInUser,
+    principal: &v1::Principal,
+    unconfirmed: &[String],
+) -> Html {
     let id = principal.id.as_str();
     let last_connection = match load_last_connection_time(user, id).await {
         Ok(micros) => time::render_optional_time(micros),
@@ -138,6 +142,12 @@ async fn render_account(user: &SignedInUser, principal: &v1::Principal) -> Html 
                     (text_detail_entry("Name", &principal.display_name))
                 }
                 (detail_entry("Status", &super::render_status_badge(principal)))
+                @if unconfirmed.contains(&principal.id) {
+                    (detail_entry("Login key", &html! {
+                        "Unconfirmed. An administrator other than the inviter asks this person for its fingerprint, and runs "
+                        code { "writ identities confirm" } "."
+                    }))
+                }
                 (detail_entry("Last connection", &last_connection))
 
                 @for grant in &principal.temporary {

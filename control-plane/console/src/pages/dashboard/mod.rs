@@ -8,6 +8,7 @@ use maud::{Html, html};
 use serde::Deserialize;
 use writ_model::text::format_thousands;
 
+use crate::browser_login::render_unconfirmed_key;
 use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, LakeSession};
 use crate::pages::audit::filter::{AuditFilter, SENSITIVE_READ_CONDITION};
@@ -186,6 +187,7 @@ pub(crate) async fn show_dashboard(
                 button { "Apply" }
             }
         }
+        (render_unconfirmed_key(&user.session, &user.unconfirmed_keys))
         (live_region("panels", &panels))
     };
 

@@ -11,6 +11,7 @@ use maud::{Html, html};
 use serde::Deserialize;
 use writ_proto::v1::{self, Permission};
 
+use crate::browser_login::render_unconfirmed_key;
 use crate::database_ref::{DatabaseRef, engine_label};
 use crate::error::PageResult;
 use crate::login::redirect;
@@ -79,6 +80,7 @@ pub(crate) async fn show_home(
 
     let content = html! {
         (render_toolbar(&access, &search))
+        (render_unconfirmed_key(&user.session, &user.unconfirmed_keys))
         (live_region("home", &live_content))
     };
 

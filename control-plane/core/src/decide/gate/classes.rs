@@ -103,6 +103,8 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         // Each macro expands to a pattern for a family of events. These only reduce access, or
         // record logins and the reports of nodes.
         reductions!() | logins!() | node_reports!() => false,
+        // The confirming person is the second one.
+        Event::LoginKeyConfirmed { .. } => false,
         // A user links only their own account, and only to a Slack app that was approved.
         slack_events!() => false,
         // Approval requests and emergency access have their own approvers.

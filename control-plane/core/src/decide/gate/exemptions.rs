@@ -242,8 +242,8 @@ fn is_identity_command_exempt(command: &IdentityCommand, event: &Event) -> bool 
         // This needs the keys of a control plane machine.
         IdentityCommand::Invite { .. } => matches!(event, Event::InvitationIssued { .. }),
 
-        // This causes no guarded event.
-        IdentityCommand::NoteRefused { .. } => false,
+        // These cause no guarded event.
+        IdentityCommand::NoteRefused { .. } | IdentityCommand::ConfirmLoginKey { .. } => false,
 
         // Only principals send these.
         IdentityCommand::AddPrincipal { .. }

@@ -1,43 +1,34 @@
 //! The two-administrator rule as a stored setting (C7).
 //!
-//! It turns on when a second person has logged in as an administrator. Nothing that happens to an administrator turns it
-//! off.
+//! It turns on when a second person has logged in as an administrator, with single sign-on or a confirmed key. Nothing
+//! that happens to an administrator turns it off.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_model::{GroupName, PrincipalId};
+use writ_model::{GroupName, PrincipalId, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::command::Submission;
+use crate::command::{CommandContext, Submission};
 use crate::decide::chain::chain_events;
 use crate::event::Event;
 use crate::state::ControlState;
 use crate::state::callers::require_human_admin;
 use crate::types::actor::ActorName;
 use crate::types::gate::RuleOptions;
-use crate::types::identity::administrator_rule::{
-    AdministratorChange, BOOTSTRAP_USER, RuleChangeCause,
-};
+use crate::types::identity::administrator_rule::{AdministratorChange, RuleChangeCause};
 use crate::types::refusal::Refusal;
 
-/// Returns true for a person who is an administrator and has logged in.
-fn is_logged_in_human_admin(state: &ControlState, id: &PrincipalId) -> bool {
-    id.name() != BOOTSTRAP_USER
-        && (state.has_logged_in_with_sso(id) || state.credentials.keys.contains_key(id))
-        && state.is_member(id, &[GROUP_ADMINS])
-}
-
-fn is_one_of_two_admins(state: &ControlState, id: &PrincipalId) -> bool {
-    is_logged_in_human_admin(state, id)
+fn is_one_of_two_admins(state: &ControlState, id: &PrincipalId, at: Timestamp) -> bool {
+    state.is_confirmed_administrator(id, at)
         && state.principals.keys().any(|other| {
-            is_logged_in_human_admin(state, other) && !state.are_likely_same_user(id, other)
+            state.is_confirmed_administrator(other, at) && !state.are_likely_same_user(id, other)
         })
 }
 
 /// Decides a command that sets the rule. An administrator who turns it off then needs an approval.
 pub(crate) fn set_rule(
     state: &ControlState,
-    actor: &ActorName,
+    (actor, at): CommandContext<'_>,
     enabled: bool,
 ) -> Result<Vec<Event>, Refusal> {
     let person =
@@ -45,8 +36,8 @@ pub(crate) fn set_rule(
     if state.needs_two_administrators() == enabled {
         return Ok(Vec::new());
     }
-    if enabled && !person.is_some_and(|id| is_one_of_two_admins(state, id)) {
-        return Err(Refusal::Conflict("the rule needs you and another person to have logged in as administrators; add one first".to_owned()));
+    if enabled && !person.is_some_and(|id| is_one_of_two_admins(state, id, at)) {
+        return Err(Refusal::Conflict("the rule needs you and another person to have logged in as administrators, with single sign-on or confirmed keys; add one first, or see `writ identities confirm --help`".to_owned()));
     }
     let cause = person.map_or(RuleChangeCause::Recovery, |_| RuleChangeCause::Command);
     // The next administrator may have no single sign-on, and could then approve nothing.
@@ -60,7 +51,7 @@ pub(crate) fn set_rule(
 /// the cluster its second administrator. Returns `None` otherwise.
 ///
 /// The rule makes sensitive changes need another administrator's approval. Only a person in the
-/// administrators' group who has logged in counts as an administrator here.
+/// administrators' group who has logged in, and has no unconfirmed key, counts as an administrator here.
 pub(crate) fn auto_enable_event(
     state: &ControlState,
     submission: &Submission,
@@ -76,7 +67,9 @@ pub(crate) fn auto_enable_event(
     let mut candidates = Vec::new();
     for event in events {
         match event {
-            Event::LoggedIn { id, .. } | Event::PrincipalEnabled { id } => candidates.push(id),
+            Event::LoggedIn { id, .. }
+            | Event::LoginKeyConfirmed { id, .. }
+            | Event::PrincipalEnabled { id } => candidates.push(id),
             Event::PrincipalGroupsSet { id, groups }
                 if groups.iter().any(|group| group.as_str() == GROUP_ADMINS) =>
             {
@@ -90,7 +83,8 @@ pub(crate) fn auto_enable_event(
             _ => {}
         }
     }
-    candidates.retain(|id| !is_logged_in_human_admin(state, id));
+    let at = submission.at;
+    candidates.retain(|id| !state.is_confirmed_administrator(id, at));
     if candidates.is_empty() {
         return None;
     }
@@ -103,7 +97,7 @@ pub(crate) fn auto_enable_event(
         state_after.apply(envelope).ok()?;
     }
 
-    let has_second_admin = candidates.iter().any(|id| is_one_of_two_admins(&state_after, id));
+    let has_second_admin = candidates.iter().any(|id| is_one_of_two_admins(&state_after, id, at));
     if !has_second_admin {
         return None;
     }

@@ -105,24 +105,21 @@ pub(super) fn redeem(
     let user = &invitation.principal;
     state.resolve_actor_chain(user)?;
 
-    // The issuer has seen the invitation's secret, and could redeem it to act as the user. An
-    // invitation counts as confirmed if that is no concern: a second administrator approved it, the
-    // system or the user issued it, or the two-administrator rule is off.
-    let confirmed = invitation.approved
-        || invitation.issued_by == ActorName::System
-        || invitation.issued_by == *actor
-        || !state.needs_two_administrators();
-
-    // An unconfirmed invitation may date from before the rule was turned on. It stays valid only
-    // for a user who has never logged in and is in no group that the rule guards.
-    let needs_confirmation =
+    // An invitation that another administrator issued alone may date from before the two-administrator
+    // rule was turned on. It stays valid only for a user who has never logged in and is in no guarded group.
+    let lacks_approval = state.needs_two_administrators()
+        && !invitation.approved
+        && invitation.issued_by != ActorName::System
+        && invitation.issued_by != *actor;
+    let needs_approval =
         state.has_ever_logged_in(user) || !state.are_all_groups_unguarded(&state.groups_of(user));
-    if needs_confirmation && !confirmed {
+    if needs_approval && lacks_approval {
         return Err(Refusal::Invitation(
             "needs a second administrator's approval, because the two-administrator rule is now on",
         ));
     }
 
+    let confirmed = invitation.holders.is_empty();
     let expires_at = at.plus(LOGIN_KEY_LIFETIME);
     Ok(vec![Event::InvitationUsed { hash, key: key.clone(), expires_at, confirmed }])
 }

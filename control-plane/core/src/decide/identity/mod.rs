@@ -3,6 +3,7 @@
 pub(super) mod administrator_rule;
 pub(super) mod delegations;
 mod invitation;
+mod key_confirmation;
 mod password;
 pub(super) mod principals;
 mod provisioning;
@@ -79,6 +80,9 @@ pub(super) fn decide(
         }
         IdentityCommand::UseLoginKey { invitation, proof } => {
             invitation::use_login_key(state, by, *invitation, *proof)
+        }
+        IdentityCommand::ConfirmLoginKey { id, fingerprint, is_single_sign_on } => {
+            key_confirmation::confirm(state, by, id, fingerprint, *is_single_sign_on)
         }
         IdentityCommand::IssueToken { token } => match &token.delegation {
             Some(delegation) => delegations::start(state, by, token, delegation),

@@ -2,6 +2,7 @@
 
 use crate::event::{Event, EventEnvelope};
 use crate::state::ControlState;
+use crate::types::actor::ActorName;
 use crate::types::federation::trust::{Trust, TrustRemoval};
 use crate::types::identity::CredentialRegistry;
 use crate::types::identity::holders::Credential;
@@ -28,13 +29,16 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         }
         Event::PasswordSet { id, number, .. } => holders.add(id, issuer, Password(*number), None),
         Event::PasswordRemoved { id, number } => holders.set_end_time(id, &Password(*number), at),
-        // An invitation is unconfirmed if one administrator issued it without the approval that is
-        // now required. That administrator could have redeemed it and kept the login key.
-        Event::InvitationUsed { hash, expires_at, confirmed: false, .. } => {
-            if let Some(invitation) = invitations.get(hash) {
-                let key = LoginKey(*hash);
-                holders.add(&invitation.principal, &invitation.issued_by, key, Some(*expires_at));
+        // Whoever had the invitation could have redeemed it and kept the login key.
+        Event::InvitationUsed { hash, expires_at, .. } => {
+            let Some(invitation) = invitations.get(hash) else { return };
+            for holder in &invitation.holders {
+                let holder = ActorName::Principal(holder.clone());
+                holders.add(&invitation.principal, &holder, LoginKey(*hash), Some(*expires_at));
             }
+        }
+        Event::LoginKeyConfirmed { id, invitation, .. } => {
+            holders.remove_where(id, |credential| *credential == LoginKey(*invitation))
         }
         // A holder of the key holds the renewed key too.
         Event::LoginKeyUsed { id, invitation, expires_at, .. } => {

@@ -5,6 +5,7 @@ use writ_model::PrincipalId;
 use crate::event::{Event, EventEnvelope};
 use crate::persistent_map::PersistentMapExt;
 use crate::state::ControlState;
+use crate::types::actor::ActorName;
 use crate::types::identity::invitation::{Invitation, LoginKey, USED_PROOFS_MAX};
 
 /// The maximum number of login keys (machines) per user. The oldest is evicted first.
@@ -17,12 +18,20 @@ pub(crate) fn apply_issued(state: &mut ControlState, envelope: &EventEnvelope) {
     };
     // The gate admits no other invitation while the rule is on.
     let approved = state.needs_two_administrators();
+
+    // The issuer's holders are recorded now, because they keep the secret when they lose the issuer's account.
+    let mut holders = Vec::new();
+    if let ActorName::Principal(issuer) = &envelope.actor {
+        let all = state.transitive_holders(issuer, envelope.at);
+        holders.extend(all.into_iter().filter(|it| *it != principal).cloned());
+    }
+
     let invitations = &mut state.credentials.invitations;
     invitations.retain(|_, known| known.expires_at > envelope.at);
     let principal = principal.clone();
     let issued_by = envelope.actor.clone();
     let expires_at = *expires_at;
-    let known = Invitation { principal, issued_by, expires_at, approved };
+    let known = Invitation { principal, issued_by, expires_at, approved, holders };
     invitations.insert_mut(*hash, known);
 }
 

@@ -72,6 +72,10 @@ fn approver_group_names(step: &ApprovalStep) -> Vec<&str> {
     step.approvers.iter().map(|group| group.as_str()).collect()
 }
 
+fn has_any_unconfirmed_key(state: &ControlState, users: [&PrincipalId; 2], at: Timestamp) -> bool {
+    users.iter().any(|id| state.has_unconfirmed_key(id, at))
+}
+
 pub(crate) fn token_generation(state: &ControlState, id: &PrincipalId) -> u32 {
     state.principals.get(id).map_or(0, |principal| principal.token_generation)
 }
@@ -93,11 +97,16 @@ pub(crate) fn require_eligible_voter<'a>(
 
     // A person has one vote, even if they hold the credentials of several principals. A vote does
     // not count once the voter's tokens were revoked.
-    let has_voted = approval.votes.iter().any(|vote| {
+    let earlier_vote = approval.votes.iter().find(|vote| {
         state.may_be_one_person(&vote.approver, id, at)
             && state.is_voter_token_generation_current(vote)
     });
-    if has_voted {
+    if let Some(vote) = earlier_vote {
+        if vote.approver != *id && has_any_unconfirmed_key(state, [id, &vote.approver], at) {
+            return refuse(
+                "an inviter could be acting both as them and as an earlier voter; ask another approver, or have the login key confirmed (`writ identities confirm --help`)",
+            );
+        }
         return refuse("they have already voted; another approver is required");
     }
 
@@ -223,6 +232,11 @@ fn check_not_requester(
     // One person may also have held the credentials of two principals.
     let has_common_holder = state.may_be_one_person(id, &request.principal, at)
         || approval.excluded_voters.iter().any(|other| state.may_be_one_person(id, other, at));
+    if has_common_holder && has_any_unconfirmed_key(state, [id, &request.principal], at) {
+        return refuse(
+            "an inviter could be acting both as them and as the requester; ask another approver, or have the login key confirmed (`writ identities confirm --help`)",
+        );
+    }
     if has_common_holder {
         return refuse(
             "one person has held both their credentials and the requester's, and could be using them; ask another approver",

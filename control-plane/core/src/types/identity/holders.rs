@@ -19,7 +19,7 @@ pub(crate) enum Credential {
     /// All tokens that the holder issued for the principal.
     Token,
     Password(u32),
-    /// The key from an invitation that no second administrator approved, and that was redeemed while the rule was on.
+    /// The key from this invitation, until it is confirmed with its owner.
     LoginKey(EventHash),
     WorkloadRule(WorkloadName),
     ScimToken,
@@ -27,7 +27,7 @@ pub(crate) enum Credential {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Holding {
-    credential: Credential,
+    pub(crate) credential: Credential,
     pub(crate) holder: PrincipalId,
     /// The time from which the credential no longer works, if that is known.
     pub(crate) expires_at: Option<Timestamp>,
@@ -117,7 +117,8 @@ impl Holding {
             Credential::Token => format!("{holder} issued a token of {owner}"),
             Credential::Password(number) => format!("{holder} set password {number} of {owner}"),
             Credential::LoginKey(hash) => {
-                format!("{holder} alone issued the invitation {} of {owner}", invitation_name(hash))
+                let name = invitation_name(hash);
+                format!("{holder} had the invitation {name} of {owner}, whose key is unconfirmed")
             }
             Credential::WorkloadRule(name) => {
                 format!("{holder} wrote the workload rule {name} of {owner}")
@@ -134,7 +135,7 @@ impl Holding {
                 "may know it: replace it with `writ identities password set {owner}`, then `writ identities password remove {owner} {number}`"
             ),
             Credential::LoginKey(_) => format!(
-                "may have its key: run `writ token revoke --all {owner}`, and invite the user again"
+                "may have that key: run `writ identities confirm {owner}`, or else `writ token revoke --all {owner}`"
             ),
             Credential::WorkloadRule(name) => format!(
                 "may control its workload: check that, or run `writ identity-providers remove-workload {name}`"

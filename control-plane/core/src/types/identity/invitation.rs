@@ -1,7 +1,7 @@
 //! Invitations and login keys (C6).
 
 use serde::{Deserialize, Serialize};
-use writ_model::config::TokenKey;
+use writ_model::config::{TokenKey, login_key_fingerprint};
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 
 use crate::types::actor::ActorName;
@@ -30,6 +30,8 @@ pub struct Invitation {
     pub expires_at: Timestamp,
     /// True if a second administrator approved it.
     pub approved: bool,
+    /// The people other than the invited user who may know the secret: the issuer, and the holders of the issuer's credentials.
+    pub(crate) holders: Vec<PrincipalId>,
 }
 
 /// A key that logs a user in from one machine. The private key never leaves that machine.
@@ -43,6 +45,14 @@ pub struct LoginKey {
     pub expires_at: Timestamp,
     /// The hashes of its latest proofs, with the times of their use, oldest first.
     pub(crate) used_proofs: Vec<(EventHash, Timestamp)>,
+}
+
+impl LoginKey {
+    /// Returns the fingerprint that the key's owner can read out.
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        login_key_fingerprint(&self.key.ed25519_public)
+    }
 }
 
 /// Returns an invitation's display name, which reveals nothing about the secret.
