@@ -27,6 +27,7 @@ use crate::bootstrap::bootstrap;
 use crate::detections::{Detector, LakeAccess};
 use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
 use crate::federation::FederationService;
+use crate::federation::login_checks::{LoginTiming, check_logins};
 use crate::federation::node_admission::NodeAdmission;
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::{FleetTracker, revocations};
@@ -61,8 +62,8 @@ pub use writ_control_core::federation::trust::TokenIssuer;
 pub use writ_control_core::fleet::workloads::WorkloadRole;
 
 pub use crate::config::{
-    ConnectionTimeouts, ControlPlaneConfig, DEFAULT_ELECTION_TIMEOUT, DEFAULT_TOKEN_LIFETIME,
-    FEDERATED_TOKEN_LIFETIME, FirstLogin,
+    ConnectionTimeouts, ControlPlaneConfig, DEFAULT_ELECTION_TIMEOUT, DEFAULT_SSO_GRACE,
+    DEFAULT_TOKEN_LIFETIME, FEDERATED_TOKEN_LIFETIME, FirstLogin,
 };
 pub use crate::console::{ConsoleBackend, ConsoleConfig, ConsoleFactory};
 pub use crate::federation::node_admission::EnrollmentRule;
@@ -384,12 +385,7 @@ impl AppComponents {
             store: Arc::clone(&self.store),
             ids: self.ids.clone(),
             token_valid: self.config.token_valid,
-            sso: FederationService::new(
-                Arc::clone(&self.leader),
-                Arc::clone(&self.keys),
-                self.ids.clone(),
-                self.config.federated_token_valid.min(TOKEN_LIFETIME_MAX),
-            ),
+            sso: self.start_federation(),
             visibility: DatabaseVisibility::default(),
             shipping: self.shipping.subscribe(),
             stream_limiter: Arc::default(),
@@ -400,6 +396,22 @@ impl AppComponents {
             local: Arc::clone(&self.local),
             stop: self.stop.clone(),
         }
+    }
+
+    fn start_federation(&self) -> Arc<FederationService> {
+        let timing = LoginTiming {
+            token_valid: self.config.federated_token_valid.min(TOKEN_LIFETIME_MAX),
+            grace: self.config.sso_grace,
+        };
+        let service = Arc::new(FederationService::new(
+            Arc::clone(&self.leader),
+            Arc::clone(&self.keys),
+            self.ids.clone(),
+            Arc::clone(&self.store),
+            timing,
+        ));
+        self.spawn(check_logins(Arc::clone(&service), Arc::clone(&self.fleet)));
+        service
     }
 
     fn lake_login(&self, ca_file: &Path) -> Option<LakeLogin> {

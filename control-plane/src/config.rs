@@ -35,6 +35,8 @@ pub struct ControlPlaneConfig {
     pub token_valid: DurationMs,
     /// Lifetime of a token from single sign-on or workload identity, in milliseconds.
     pub federated_token_valid: DurationMs,
+    /// How long a single sign-on login and its sessions go on while the provider does not answer.
+    pub sso_grace: DurationMs,
     /// The identity provider and the first administrator of a new cluster.
     pub first_login: Option<FirstLogin>,
     /// The HTTP listener, which serves the JSON API and SCIM. `None` disables it.
@@ -127,6 +129,7 @@ impl ControlPlaneConfig {
             lake_ingest: None,
             token_valid: DEFAULT_TOKEN_LIFETIME,
             federated_token_valid: FEDERATED_TOKEN_LIFETIME,
+            sso_grace: DEFAULT_SSO_GRACE,
             first_login: None,
             http: None,
             console: None,
@@ -148,6 +151,8 @@ impl ControlPlaneConfig {
 pub const DEFAULT_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
 /// Default lifetime of a token from single sign-on or workload identity.
 pub const FEDERATED_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(10 * 60);
+/// The default for [`ControlPlaneConfig::sso_grace`].
+pub const DEFAULT_SSO_GRACE: DurationMs = DurationMs::from_seconds(4 * 60 * 60);
 
 /// The identity provider and the first administrator of a new cluster. It is ignored once the
 /// cluster exists.

@@ -5,6 +5,8 @@
 
 /// The maximum number of digests that one edge reports.
 pub const CREDENTIAL_DIGESTS_MAX: usize = 4_096;
+/// The maximum number of single sign-on logins that one edge reports. The control plane keeps asking the provider about them.
+pub const REPORTED_LOGINS_MAX: usize = 16_384;
 
 /// Returns the FNV-1a hash of a principal or token id. A collision only causes an unnecessary
 /// message.

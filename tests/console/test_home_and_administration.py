@@ -166,7 +166,12 @@ def test_an_invited_person_signs_in_with_only_a_browser(dev, chromium, sign_in):
     ivy.on("request", lambda it: it.method == "POST" and sent.append(it.post_data_json) if it.url.endswith("/login/key") else None)
     assert thief.request.get(link).ok, "a link preview does not use the invitation"
     ivy.goto(link)
+    shows(ivy, "This invitation is for the account ivy, and was issued by ada")
     ivy.get_by_role("button", name="Accept and sign in").click()
+    fingerprint = ivy.locator("#unconfirmed-key code").inner_text()
+    assert "Unconfirmed" in admin.goto("/access/principal?id=user:ivy").text()
+    dev.writ("identities", "confirm", "user:ivy", "--fingerprint", fingerprint, "--local", "--config", dev.dir / "control-plane.toml")
+    assert "unconfirmed" not in ivy.reload().text() and "Unconfirmed" not in admin.reload().text()
     ivy.get_by_role("link", name="Query prod/shop", exact=True).click()
     assert MASK in query(ivy, READ)
     assert post(admin, "/access/invite", name="ivy", group="analysts").status == 400, "a second Ivy does not get the first one's account"

@@ -178,9 +178,11 @@ def test_an_invitation_needs_approval_and_is_issued_once_to_its_author(dev):
 def test_a_request_names_the_administrator_who_may_hold_the_users_login_key(dev):
     summary = lambda user: show(dev, dev.requested("identities", "groups", user, "pii-readers"), "DBA2")["summary"]
     Machine(dev).writ("login", "--invitation", dev.early_invitation["invitation"])
-    assert f"user:ada alone issued the invitation {dev.early_invitation['name']}" in summary("user:carol")
+    assert f"user:ada had the invitation {dev.early_invitation['name']}" in summary("user:carol")
     dev.writ("identities", "add", "user:otto", token="ADMIN")
-    Machine(dev).writ("login", "--invitation", dev.approved("identities", "invite", "user:otto").stdout.strip())
+    (otto := Machine(dev)).writ("login", "--invitation", dev.approved("identities", "invite", "user:otto").stdout.strip())
+    assert "user:ada had the invitation" in summary("user:otto")
+    dev.writ("identities", "confirm", "user:otto", "--fingerprint", json.loads(otto.writ("whoami", "--json").stdout)["key_fingerprint"], token="DBA2")
     assert "invitation" not in summary("user:otto")
 
 

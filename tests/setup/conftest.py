@@ -90,6 +90,7 @@ class Site:
         """Turns the two-administrator rule on. The first administrator is logged in on the machine `first`."""
         first.output("writ identities add user:second --group admins")
         self("second").output("writ login --invitation", input=first.output("writ identities invite user:second"))
+        self.confirm_key("second")
         assert RULE_IS_ON.match(first.output("writ cluster two-administrators"))
 
     def __call__(self, name):

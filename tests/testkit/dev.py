@@ -173,7 +173,14 @@ class WritDev:
         invitation = self.writ("identities", "invite", "user:second", token="ADMIN").stdout
         self._approver = {"XDG_CONFIG_HOME": str(self.work / "second-administrator"), "WRIT_TOKEN": ""}
         self.writ("login", "--invitation", input=invitation, env=self._approver)
+        self.confirm_key_locally(self._approver)
         assert RULE_IS_ON.match(self.writ("cluster", "two-administrators", token="ADMIN").stdout)
+
+    def confirm_key_locally(self, env, check=True):
+        """Confirms, on the control plane's machine, the key of the user who is logged in with the variables `env`."""
+        user = json.loads(self.writ("whoami", "--json", env=env).stdout)
+        return self.writ("identities", "confirm", user["principal"], "--fingerprint", user["key_fingerprint"], "--local",
+                         "--config", self.dir / "control-plane.toml", check=check)
 
     def approve_as_second_administrator(self, request):
         """Approves a request as the administrator that `require_two_administrators` added."""

@@ -381,6 +381,7 @@ fn control_plane_config(dir: &Path, settings: &DevSettings) -> ControlPlaneFile 
         lake_ingest: Some(settings.lake_ingest_addr().to_string()),
         token_valid_seconds: 12 * HOUR_SECONDS,
         sso_token_valid_seconds: None,
+        sso_grace_seconds: None,
         bootstrap: crate::planes::BootstrapOptions { first_admin, ..Default::default() },
         http_listen: Some(settings.client_listen_addr(settings.http_addr())),
         http_cert_file: None,

@@ -29,6 +29,9 @@ pub(crate) struct ControlPlaneFile {
     /// The lifetime of a token from single sign-on or workload identity, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sso_token_valid_seconds: Option<u64>,
+    /// How long the sessions of a single sign-on login go on while the provider does not answer, in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sso_grace_seconds: Option<u64>,
     /// The options that only a new cluster reads. [`super::config_file`] fills them.
     #[serde(flatten, skip_deserializing)]
     pub(crate) bootstrap: BootstrapOptions,

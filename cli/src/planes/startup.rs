@@ -83,7 +83,7 @@ pub(super) fn now() -> Timestamp {
 #[cfg(feature = "control-plane")]
 pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<RunningPlane> {
     use writ_control_plane::app::{
-        ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_LIFETIME, start,
+        ControlPlaneConfig, ControlPlanePorts, DEFAULT_SSO_GRACE, FEDERATED_TOKEN_LIFETIME, start,
     };
     use writ_model::DurationMs;
 
@@ -105,10 +105,9 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     }
 
     let election_timeout = parse_election_timeout(file.election_timeout_ms)?;
-    let federated_token_valid = match file.sso_token_valid_seconds {
-        Some(seconds) => DurationMs::from_seconds(seconds),
-        None => FEDERATED_TOKEN_LIFETIME,
-    };
+    let federated_token_valid =
+        file.sso_token_valid_seconds.map_or(FEDERATED_TOKEN_LIFETIME, DurationMs::from_seconds);
+    let sso_grace = file.sso_grace_seconds.map_or(DEFAULT_SSO_GRACE, DurationMs::from_seconds);
 
     let config = ControlPlaneConfig {
         http,
@@ -120,6 +119,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         lake_ingest: file.lake_ingest,
         token_valid: DurationMs::from_seconds(file.token_valid_seconds),
         federated_token_valid,
+        sso_grace,
         first_login,
         lake_sql: file.lake.lake_sql,
         lake_public_address: file.lake.lake_public_address,

@@ -338,8 +338,7 @@ async fn grow_log(dir: &Path) -> Result<()> {
         };
         let numbers = now.last.0..now.last.0 + ENTRY_EVENTS as u64;
         let events = chain_events(&now, &submission, numbers.map(event).collect::<Result<_>>()?)?;
-        raft.client_write(EventBatch { after: now.last, events, dedup_entries: Vec::new() })
-            .await?;
+        raft.client_write(EventBatch::new(now.last, events)).await?;
     }
 
     raft.shutdown().await?;

@@ -207,7 +207,9 @@ impl IssuerClient {
     }
 
     /// Returns the discovery document, and the bearer token that the download of the keys needs.
-    async fn fetch_discovery_document(&self) -> Result<(Discovery, Option<String>), LoginError> {
+    pub(super) async fn fetch_discovery_document(
+        &self,
+    ) -> Result<(Discovery, Option<String>), LoginError> {
         if let Some(api) = &self.kubernetes {
             let document = serde_json::json!({ "issuer": self.url, "jwks_uri": format!("{}/openid/v1/jwks", api.url) });
             let discovery = serde_json::from_value(document)

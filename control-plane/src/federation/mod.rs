@@ -7,33 +7,45 @@
 
 mod issuers;
 mod jwt;
+pub(crate) mod login_checks;
 pub(crate) mod node_admission;
 mod oidc;
 mod refresh;
 mod scim;
+mod stored_logins;
 mod user_login;
 
 use std::sync::Arc;
 
 use self::issuers::IssuerClients;
+use self::login_checks::LoginTiming;
 use self::oidc::OidcClient;
+use self::stored_logins::StoredLogins;
 use serde::Serialize;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::trust::{ProviderSettings, Trust};
 use writ_control_core::{ActorName, Refusal};
-use writ_model::{Actor, AuthenticationFacts, DurationMs, PrincipalId, ProviderName, Timestamp};
+use writ_model::{Actor, AuthenticationFacts, PrincipalId, ProviderName, Timestamp};
 use writ_node::token::{Audience, TokenClaims};
 
 use crate::ids::IdGenerator;
 use crate::leader::{LeaderHandle, SubmitError};
 use crate::pki::keys::ControlPlaneKeys;
 use crate::pki::value_sealer::ValueSealer;
+use crate::raft::RaftStore;
 
 pub(crate) use self::scim::ScimError;
 pub(crate) use self::user_login::{LoginFlow, LoginProgress, LoginStart};
 
 /// The number of hexadecimal digits in the id of a login or a SCIM resource.
 const ID_DIGITS: usize = 26;
+/// The first word of a login's id.
+const LOGIN_ID_PREFIX: &str = "login";
+
+/// Returns true if `id` has the form of a login's id.
+pub(crate) fn is_login_id(id: &str) -> bool {
+    id.strip_prefix(LOGIN_ID_PREFIX).is_some_and(|rest| rest.len() == 1 + ID_DIGITS)
+}
 
 /// The reason that a federated login failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -87,8 +99,8 @@ pub(crate) struct FederationService {
     leader: Arc<LeaderHandle>,
     keys: Arc<ControlPlaneKeys>,
     ids: IdGenerator,
-    /// The lifetime of the tokens that this service issues.
-    token_valid: DurationMs,
+    timing: LoginTiming,
+    logins: StoredLogins,
     issuers: IssuerClients,
 }
 
@@ -103,9 +115,11 @@ impl FederationService {
         leader: Arc<LeaderHandle>,
         keys: Arc<ControlPlaneKeys>,
         ids: IdGenerator,
-        token_valid: DurationMs,
+        store: Arc<RaftStore>,
+        timing: LoginTiming,
     ) -> Self {
-        Self { leader, keys, ids, token_valid, issuers: IssuerClients::default() }
+        let logins = StoredLogins::new(Arc::clone(&leader), Arc::clone(&keys), store);
+        Self { leader, keys, ids, timing, logins, issuers: IssuerClients::default() }
     }
 
     /// Encrypts the client secret for a provider's settings.
@@ -153,7 +167,7 @@ impl FederationService {
             state.credentials.federation.match_workload_rule(&jwt::unverified_claims(jwt)?)?;
         let issuer = self.issuers.get_or_create(&rule.issuer)?;
         let claims = issuer.verify_token(jwt, &rule.audience, self.leader.now()).await?;
-        let login = self.new_retry_stable_id("login");
+        let login = self.new_retry_stable_id(LOGIN_ID_PREFIX);
         let rule_name = name.clone();
         let command =
             FederationCommand::LogInWorkload { rule: rule_name, claims, login: login.clone() };
@@ -212,7 +226,7 @@ impl FederationService {
         authentication: AuthenticationFacts,
     ) -> Result<LoginToken, LoginError> {
         let now = self.leader.now();
-        let expires_at = now.plus(self.token_valid);
+        let expires_at = now.plus(self.timing.token_valid);
         let claims = TokenClaims {
             authentication: Some(authentication),
             ..TokenClaims::new(actor, None, Audience::ControlPlane, now, expires_at, login)
@@ -231,11 +245,13 @@ impl FederationService {
         result: Result<T, LoginError>,
     ) -> Result<T, LoginError> {
         if let Err(error) = &result {
-            self.leader
-                .record_anonymous_refusal(format!("log in with {via}"), &error.to_string())
-                .await;
+            self.record_refused_login(via, &error.to_string()).await;
         }
         result
+    }
+
+    async fn record_refused_login(&self, via: &str, reason: &str) {
+        self.leader.record_anonymous_refusal(format!("log in with {via}"), reason).await;
     }
 }
 

@@ -204,6 +204,11 @@ impl OidcClient {
         }
     }
 
+    /// Checks that the provider answers now.
+    pub(crate) async fn check_reachable(&self) -> Result<(), LoginError> {
+        self.issuer.fetch_discovery_document().await.map(drop)
+    }
+
     /// Exchanges a refresh token for new tokens.
     pub(crate) async fn refresh(&self, token: &RefreshToken) -> Result<ProviderTokens, LoginError> {
         let response = self.oauth.exchange_refresh_token(token).request_async(&*self.issuer).await;

@@ -1,54 +1,40 @@
-//! Refreshes a user's login. Each refresh asks the provider, so that its decisions about the user
-//! reach Writ within one token lifetime.
+//! Refreshes a user's login. Each refresh asks the provider, so that its decisions about the user reach Writ.
+//!
+//! The control plane keeps the provider's refresh token. The client's refresh token only names the login (ADR 37).
+
+use std::sync::Arc;
 
 use oauth2::{RefreshToken, TokenResponse};
 use serde::{Deserialize, Serialize};
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::claims::Claims;
-use writ_model::config::PrincipalLookup;
-use writ_model::{
-    Actor, AuthenticationFacts, DurationMs, Epoch, PrincipalId, ProviderName, Timestamp,
-};
+use writ_model::{Actor, AuthenticationFacts, DurationMs, ProviderName, Timestamp};
 
 use super::oidc::{OidcClient, ProviderTokens};
-use super::{FederationService, LoginError, LoginProgress, LoginToken};
+use super::stored_logins::StoredLogin;
+use super::{FederationService, LoginError, LoginProgress};
 
 /// The purpose under which a [`RefreshGrant`] is sealed.
 const GRANT_SEALING_PURPOSE: &str = "refresh token";
 /// The maximum lifetime of a login, however long the provider would allow.
 const LOGIN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
+/// The name under which the log records a refresh token that leads to no login.
+const UNKNOWN_TOKEN_LABEL: &str = "an unknown refresh token";
 
-/// The contents of Writ's refresh token. The provider's own refresh token never leaves the control
-/// plane unencrypted.
+/// The contents of Writ's refresh token.
 #[derive(Serialize, Deserialize)]
 struct RefreshGrant {
-    provider: ProviderName,
-    issuer: String,
-    subject: String,
-    principal: PrincipalId,
-    /// The user's token generation at the login. Revoking all tokens also ends this grant (C6).
-    generation: u64,
     login: String,
-    /// The facts of the original login. A refresh is not an authentication.
-    authentication: AuthenticationFacts,
-    expires_at: Timestamp,
-    /// The epoch at the login. A later step back of the clock ends the grant (ADR 35).
-    epoch: Epoch,
-    provider_token: RefreshToken,
-    /// The expiry time of the newest token of this login.
-    token_expires_at: Timestamp,
-    /// True if a refresh has failed for a temporary reason since that token was issued.
-    was_interrupted: bool,
+    /// The number of renewals before this token. An old number reveals that the token was copied.
+    serial: u64,
 }
 
-impl RefreshGrant {
-    /// Returns true if a refusal at `now` ends the login.
-    ///
-    /// A slow provider may have used up its refresh token in a request that timed out, and then
-    /// refuses the next one. That must not end sessions before their token expires.
-    fn should_refusal_end_login(&self, now: Timestamp) -> bool {
-        !self.was_interrupted || self.token_expires_at <= now
-    }
+/// The provider's answer about a login that goes on.
+pub(super) enum ProviderAnswer {
+    /// The provider still accepts the user.
+    Confirmed,
+    /// The provider gave no usable answer, for this reason.
+    Missing(String),
 }
 
 /// A user's account at an identity provider.
@@ -66,136 +52,218 @@ fn login_ended_error() -> LoginError {
 }
 
 impl FederationService {
-    /// Returns the refresh token for a new login, or `None` if the provider issued none.
-    pub(super) fn issue_initial_refresh_token(
+    /// Stores a new login. Returns its refresh token, or `None` if the provider issued none.
+    pub(super) async fn store_new_login(
         &self,
         account: ProviderAccount,
         actor: &Actor,
-        login: &str,
+        id: &str,
         authentication: &AuthenticationFacts,
         tokens: &ProviderTokens,
     ) -> Result<Option<String>, LoginError> {
-        let Some(provider_token) = tokens.refresh_token().cloned() else { return Ok(None) };
-
-        // Writ's refresh token is an encrypted record of the login. It includes the provider's
-        // refresh token, which must not leave the control plane unencrypted.
         let ProviderAccount { provider, issuer, subject } = account;
-        let grant = RefreshGrant {
+        let now = self.leader.now();
+        let login = StoredLogin {
+            id: id.to_owned(),
             provider,
             issuer,
             subject,
             principal: actor.principal.id.clone(),
             generation: actor.token_generation(),
-            login: login.to_owned(),
             authentication: authentication.clone(),
-            expires_at: self.leader.now().plus(LOGIN_LIFETIME_MAX),
+            expires_at: now.plus(LOGIN_LIFETIME_MAX),
             epoch: self.leader.state().epoch,
-            provider_token,
-            token_expires_at: self.leader.now().plus(self.token_valid),
+            provider_token: tokens.refresh_token().cloned(),
             was_interrupted: false,
+            confirmed_at: now,
+            renewed_at: now,
+            serial: 0,
         };
-        self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant).map(Some)
+        self.logins.save(&login).await?;
+
+        login.provider_token.is_some().then(|| self.seal_grant(&login)).transpose()
     }
 
-    /// Exchanges a refresh token for a new Writ token, if the identity provider still accepts the
-    /// user. The refresh token is an encrypted `RefreshGrant`, which describes the login.
+    fn seal_grant(&self, login: &StoredLogin) -> Result<String, LoginError> {
+        let grant = RefreshGrant { login: login.id.clone(), serial: login.serial };
+        self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant)
+    }
+
+    fn open_grant(&self, refresh_token: &str) -> Result<RefreshGrant, LoginError> {
+        let keys = self.keys.current_key_set();
+        keys.client_values.open(GRANT_SEALING_PURPOSE, refresh_token).ok_or_else(login_ended_error)
+    }
+
+    /// Exchanges a refresh token for new tokens, if the provider still accepts the user, or if the provider is unavailable
+    /// and the grace period is not over. After that period, the result is `Interrupted`.
     ///
-    /// Returns `Done` with the new tokens, or `Interrupted` with a refresh token for another
-    /// attempt if the failure may be temporary. If the provider definitely refuses, the login is
-    /// ended, which revokes its tokens, and the refusal is returned.
-    pub(crate) async fn refresh(&self, refresh_token: &str) -> Result<LoginProgress, LoginError> {
-        let opened =
-            self.keys.current_key_set().client_values.open(GRANT_SEALING_PURPOSE, refresh_token);
-        let opened = opened.ok_or_else(login_ended_error);
-        let mut grant: RefreshGrant =
-            self.record_if_login_refused("an unknown refresh token", opened).await?;
+    /// If the provider refuses, the login is ended, which revokes its tokens.
+    pub(crate) async fn refresh(
+        self: &Arc<Self>,
+        refresh_token: &str,
+    ) -> Result<LoginProgress, LoginError> {
+        let service = Arc::clone(self);
+        let refresh_token = refresh_token.to_owned();
 
-        // The login has ended if it was revoked, if the user is disabled, or if all of the user's
-        // tokens were revoked, which changes their generation.
-        let state = self.leader.state();
-        let login_label = format!("{} as {}", grant.provider, grant.principal);
-        let generation =
-            state.resolve_actor_chain(&grant.principal).map(|actor| actor.token_generation());
-        if generation != Ok(grant.generation) || state.is_revoked(&grant.login) {
-            return self.record_if_login_refused(&login_label, Err(login_ended_error())).await;
+        // A client that disconnects must not make the control plane lose the provider's new token.
+        let renewal = tokio::spawn(async move { service.renew(refresh_token).await });
+        renewal.await.map_err(|error| LoginError::Internal(error.to_string()))?
+    }
+
+    async fn renew(&self, refresh_token: String) -> Result<LoginProgress, LoginError> {
+        let grant = self.open_grant(&refresh_token);
+        let grant = self.record_if_login_refused(UNKNOWN_TOKEN_LABEL, grant).await?;
+        let _lock = self.logins.lock(&grant.login).await;
+        let login = self.logins.find(&grant.login)?.ok_or_else(login_ended_error);
+        let mut login = self.record_if_login_refused(UNKNOWN_TOKEN_LABEL, login).await?;
+
+        // The previous token still works, because the reply with its successor may have been lost.
+        let serial = grant.serial.saturating_add(1);
+        if serial < login.serial {
+            let reason = "this login was copied, and has ended for both copies; run `writ login`";
+            return Err(self.end_login(&login, reason).await);
         }
 
-        // Ask the provider whether the user may still log in.
-        let renewed = self.refresh_at_provider(&mut grant).await;
-        let renewed = self.record_if_login_refused(&login_label, renewed).await;
-        match renewed {
-            Ok(token) => {
-                grant.token_expires_at = token.expires_at;
-                grant.was_interrupted = false;
-                let refresh_token = self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant)?;
-                Ok(LoginProgress::Done { token, refresh_token: Some(refresh_token) })
-            }
-            // After an interrupted attempt, the provider may refuse only because that attempt used
-            // up its token. Such a refusal counts as temporary until Writ's token expires.
-            Err(refused @ LoginError::Refused(_))
-                if grant.should_refusal_end_login(self.leader.now()) =>
-            {
-                let end = FederationCommand::EndLogin { login: grant.login, usable_until: None };
-                self.submit(end).await?;
-                Err(refused)
-            }
-            // The failure may be temporary, so the client gets a refresh token to try again with.
-            Err(temporary) => {
-                grant.was_interrupted = true;
-                // The provider may have replaced its refresh token before a later step failed.
-                let refresh_token = self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant)?;
-                Ok(LoginProgress::Interrupted { refresh_token, problem: temporary.to_string() })
+        let client = self.reachable_client(&login.provider, &login.issuer).await;
+        if let ProviderAnswer::Missing(problem) = self.check_login(&mut login, &client).await? {
+            self.record_refused_login(&login.label(), &problem).await;
+            if self.leader.now() >= self.timing.end_of_grace(&login) {
+                return Ok(LoginProgress::Interrupted { refresh_token, problem });
             }
         }
+
+        login.serial = serial;
+        login.renewed_at = self.leader.now();
+        self.logins.save(&login).await?;
+
+        let actor = self.leader.state().resolve_actor_chain(&login.principal).ok();
+        let actor = actor.filter(|actor| actor.token_generation() == login.generation);
+        let actor = actor.ok_or_else(login_ended_error)?;
+        let token =
+            self.sign_login_token(&actor, login.id.clone(), login.authentication.clone())?;
+        Ok(LoginProgress::Done { token, refresh_token: Some(self.seal_grant(&login)?) })
     }
 
     /// Revokes all tokens of a login, and ends its sessions.
     pub(crate) async fn log_out(&self, refresh_token: &str) -> Result<(), LoginError> {
-        let grant: RefreshGrant = self
-            .keys
-            .current_key_set()
-            .client_values
-            .open(GRANT_SEALING_PURPOSE, refresh_token)
-            .ok_or_else(login_ended_error)?;
-        let login = grant.login;
-        let usable_until = Some(grant.expires_at);
-        self.submit(FederationCommand::EndLogin { login, usable_until }).await
+        let login = self.open_grant(refresh_token)?.login;
+        let usable_until = self.logins.find(&login)?.map(|stored| stored.expires_at);
+        self.revoke_login(login, usable_until).await
+    }
+
+    /// Revokes a login and forgets it. The revocation is kept for a day, or else until `usable_until`.
+    pub(super) async fn revoke_login(
+        &self,
+        login: String,
+        usable_until: Option<Timestamp>,
+    ) -> Result<(), LoginError> {
+        self.submit(FederationCommand::EndLogin { login: login.clone(), usable_until }).await?;
+        self.logins.remove(vec![login]).await
+    }
+
+    /// Ends `login` with its sessions, and records `reason`. Returns the error for its client.
+    pub(super) async fn end_login(&self, login: &StoredLogin, reason: &str) -> LoginError {
+        self.record_refused_login(&login.label(), reason).await;
+        match self.revoke_login(login.id.clone(), None).await {
+            Ok(()) => LoginError::Refused(reason.to_owned()),
+            Err(error) => error,
+        }
+    }
+
+    /// Returns the client of a provider that has just answered a request.
+    ///
+    /// A stalled provider may use up a refresh token after the request has timed out, so it must not be sent one.
+    pub(super) async fn reachable_client(
+        &self,
+        provider: &ProviderName,
+        issuer: &str,
+    ) -> Result<OidcClient, LoginError> {
+        let client = self.client_for_issuer(provider, issuer).await?;
+        client.check_reachable().await?;
+        Ok(client)
+    }
+
+    /// Asks the provider about `login`, whose lock the caller holds, and stores what has changed. A refusal ends the login.
+    pub(super) async fn check_login(
+        &self,
+        login: &mut StoredLogin,
+        client: &Result<OidcClient, LoginError>,
+    ) -> Result<ProviderAnswer, LoginError> {
+        let state = self.leader.state();
+        if login.is_revoked(&state) {
+            self.record_refused_login(&login.label(), &login_ended_error().to_string()).await;
+            return Err(login_ended_error());
+        }
+        if login.has_expired(&state, self.leader.now()) {
+            return Err(self.end_login(login, &login_ended_error().to_string()).await);
+        }
+
+        // After an interrupted request, the provider may refuse only because that request used up its token. Such a
+        // refusal must not end sessions while a token from the last confirmation is valid.
+        let is_refusal_doubtful = login.was_interrupted
+            && self.leader.now() < login.confirmed_at.plus(self.timing.token_valid);
+
+        let result = match (client, login.provider_token.clone()) {
+            (Err(error), _) => Err(error.clone()),
+            (Ok(_), None) => Err(LoginError::IssuerUnavailable(format!(
+                "{} issued no refresh token; enable refresh tokens there, or set up SCIM",
+                login.provider
+            ))),
+            (Ok(client), Some(token)) => {
+                let result = self.refresh_at_provider(client, login, &token).await;
+                // The provider may have replaced its refresh token before a later step failed.
+                self.logins.save(login).await?;
+                result
+            }
+        };
+
+        match result {
+            Ok(()) => Ok(ProviderAnswer::Confirmed),
+            Err(LoginError::IssuerUnavailable(problem)) => Ok(ProviderAnswer::Missing(problem)),
+            Err(LoginError::Refused(problem)) if is_refusal_doubtful => {
+                Ok(ProviderAnswer::Missing(problem))
+            }
+            Err(LoginError::Refused(reason)) => Err(self.end_login(login, &reason).await),
+            Err(error @ (LoginError::NoProvider | LoginError::Internal(_))) => Err(error),
+        }
     }
 
     async fn refresh_at_provider(
         &self,
-        grant: &mut RefreshGrant,
-    ) -> Result<LoginToken, LoginError> {
-        let latest_set_back = self.leader.state().log.clock.set_backs.last().copied();
-        let predates_set_back = latest_set_back.is_some_and(|step| step.epoch > grant.epoch);
-        if predates_set_back || grant.expires_at <= self.leader.now() {
-            return Err(login_ended_error());
-        }
-        let client = self.client_for_issuer(&grant.provider, &grant.issuer).await?;
-        let tokens = client.refresh(&grant.provider_token).await?;
+        client: &OidcClient,
+        login: &mut StoredLogin,
+        token: &RefreshToken,
+    ) -> Result<(), LoginError> {
+        let tokens = client.refresh(token).await.inspect_err(|error| {
+            login.was_interrupted |= matches!(error, LoginError::IssuerUnavailable(_));
+        })?;
+        login.was_interrupted = false;
         if let Some(rotated) = tokens.refresh_token() {
-            grant.provider_token = rotated.clone();
+            login.provider_token = Some(rotated.clone());
         }
-        let claims = self.refreshed_claims(&client, grant, &tokens).await?;
-        let actor = self.upsert_user(&grant.provider, &client, claims, &tokens, None).await?;
-        if actor.principal.id != grant.principal || actor.token_generation() != grant.generation {
+
+        let claims = self.refreshed_claims(client, login, &tokens).await?;
+        let actor = self.upsert_user(&login.provider, client, claims, &tokens, None).await?;
+        if actor.principal.id != login.principal || actor.token_generation() != login.generation {
             return Err(login_ended_error());
         }
-        self.sign_login_token(&actor, grant.login.clone(), grant.authentication.clone())
+
+        login.confirmed_at = self.leader.now();
+        Ok(())
     }
 
     async fn refreshed_claims(
         &self,
         client: &OidcClient,
-        grant: &RefreshGrant,
+        login: &StoredLogin,
         tokens: &ProviderTokens,
     ) -> Result<Claims, LoginError> {
         match client.verified_id_token_claims(tokens, self.leader.now()).await? {
-            Some(claims) if claims.subject()? == grant.subject => Ok(claims),
+            Some(claims) if claims.subject()? == login.subject => Ok(claims),
             Some(_) => Err(LoginError::Refused("the new ID token is for another user".to_owned())),
             // A refresh need not return an ID token. The other claims then come from UserInfo.
             None => {
-                let known = [("iss", &grant.issuer), ("sub", &grant.subject)];
+                let known = [("iss", &login.issuer), ("sub", &login.subject)];
                 let known = known.map(|(claim, value)| (claim.to_owned(), value.clone().into()));
                 Ok(Claims(known.into_iter().collect()))
             }

@@ -9,7 +9,7 @@ use writ_model::{Actor, DurationMs, PrincipalId, ProviderName, Timestamp};
 
 use super::oidc::{BrowserFlow, DevicePoll, OidcClient, ProviderTokens};
 use super::refresh::ProviderAccount;
-use super::{FederationService, LoginError, LoginToken};
+use super::{FederationService, LOGIN_ID_PREFIX, LoginError, LoginToken};
 
 /// The purpose under which a [`LoginAttempt`] is sealed.
 const ATTEMPT_SEALING_PURPOSE: &str = "login attempt";
@@ -50,7 +50,7 @@ pub(crate) enum LoginProgress {
     Done { token: LoginToken, refresh_token: Option<String> },
     /// The user has not approved the device code yet.
     Pending { slow_down: bool },
-    /// A refresh failed for a temporary reason. The provider may have replaced the refresh token.
+    /// A refresh failed for a temporary reason. The refresh token stays valid.
     Interrupted { refresh_token: String, problem: String },
 }
 
@@ -222,7 +222,7 @@ impl FederationService {
             return Err(LoginError::Refused(format!("{provider} sent no ID token for this login")));
         };
 
-        let login_id = self.new_retry_stable_id("login");
+        let login_id = self.new_retry_stable_id(LOGIN_ID_PREFIX);
         let authentication = claims.authentication_facts();
 
         // `authenticated_after` is set if the provider was asked to authenticate the user again.
@@ -239,7 +239,7 @@ impl FederationService {
             self.upsert_user(&provider, &client, claims, &tokens, Some(login_id.clone())).await?;
         let account = ProviderAccount { provider, issuer, subject };
         let refresh_token =
-            self.issue_initial_refresh_token(account, &actor, &login_id, &authentication, &tokens)?;
+            self.store_new_login(account, &actor, &login_id, &authentication, &tokens).await?;
 
         let token = self.sign_login_token(&actor, login_id, authentication)?;
         Ok(LoginProgress::Done { token, refresh_token })

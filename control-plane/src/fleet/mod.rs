@@ -86,6 +86,7 @@ impl ProcessReport {
             behind_pooler,
             database_errors,
             credential_digests: _,
+            logins: _,
             listeners,
             last_gap_micros,
             mcp_url,
@@ -120,6 +121,7 @@ impl ProcessReport {
                 behind_pooler,
                 database_errors,
                 credential_digests: Vec::new(),
+                logins: Vec::new(),
                 listeners,
                 mcp_url,
                 now_micros,
@@ -248,6 +250,13 @@ impl FleetTracker {
         let all = self.reports.lock();
         let found = all.iter().filter(|(_, live)| has(live));
         found.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the single sign-on logins that have a session on a connected edge.
+    pub(crate) fn logins_with_sessions(&self) -> std::collections::BTreeSet<String> {
+        let all = self.reports.lock();
+        let processes = all.values().flat_map(|node| node.connections.values().flatten());
+        processes.flat_map(|report| report.heartbeat.logins.iter().cloned()).collect()
     }
 
     /// Returns the `host:port` of each connected edge of `environment` that accepts new sessions.
@@ -487,6 +496,8 @@ impl NodeReporter<'_> {
         heartbeat.mcp_url = truncate_reason(&heartbeat.mcp_url);
         heartbeat.credential_digests =
             session_credentials::sort_dedup_truncate(heartbeat.credential_digests);
+        heartbeat.logins.retain(|id| crate::federation::is_login_id(id));
+        heartbeat.logins.truncate(session_credentials::REPORTED_LOGINS_MAX);
         for names in [&mut heartbeat.unreachable_databases, &mut heartbeat.behind_pooler] {
             names.truncate(writ_proto::UNREACHABLE_DATABASES_MAX);
             names.iter_mut().for_each(|name| *name = truncate_reason(name));

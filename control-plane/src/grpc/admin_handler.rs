@@ -43,7 +43,7 @@ pub(crate) struct AdminHandler {
     pub(crate) store: Arc<RaftStore>,
     pub(crate) ids: IdGenerator,
     pub(crate) token_valid: DurationMs,
-    pub(crate) sso: FederationService,
+    pub(crate) sso: Arc<FederationService>,
     pub(crate) visibility: DatabaseVisibility,
     pub(crate) shipping: watch::Receiver<ShippingStatus>,
     pub(crate) stream_limiter: Arc<EventStreamLimiter>,

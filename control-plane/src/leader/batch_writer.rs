@@ -208,7 +208,7 @@ fn decide_batch(
     peer_level: &PeerFeatureLevel,
     waiting: &mut VecDeque<QueuedCommand>,
 ) -> DecidedBatch {
-    let batch = EventBatch { after: state.last, events: Vec::new(), dedup_entries: Vec::new() };
+    let batch = EventBatch::new(state.last, Vec::new());
     let mut decided =
         DecidedBatch { batch, head: state, commands: Vec::new(), independent_count: 0 };
 

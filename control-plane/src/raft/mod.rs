@@ -8,6 +8,7 @@ mod fast_failover;
 pub(crate) mod feature_level;
 mod leadership_transfer;
 mod log;
+mod login_table;
 pub(crate) mod member_identity;
 mod network;
 mod open_error;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 pub use checkpoint::verify_hash_chain;
 pub(crate) use leadership_transfer::transfer_leadership;
 pub use log::LogStore;
+pub use login_table::LoginChange;
 pub use network::PeerNetwork;
 pub use open_error::OpenError;
 pub(crate) use replication_service::ReplicationHandler;
@@ -56,6 +58,17 @@ pub struct EventBatch {
     /// The results of the retryable requests in this batch, for deduplication.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dedup_entries: Vec<DedupEntry>,
+    /// The writes to the table of logins. They take effect even if the events are superseded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub login_changes: Vec<LoginChange>,
+}
+
+impl EventBatch {
+    /// Returns a batch that has only `events`, which follow the event `after`.
+    #[must_use]
+    pub fn new(after: EventSeq, events: Vec<EventEnvelope>) -> Self {
+        Self { after, events, dedup_entries: Vec::new(), login_changes: Vec::new() }
+    }
 }
 
 impl fmt::Display for EventBatch {

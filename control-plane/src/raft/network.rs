@@ -42,6 +42,8 @@ const CONNECTION_REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 const COMMIT_NOTIFICATION_DELAY: Duration = Duration::from_millis(10);
 /// Soft limit on the events in one snapshot message, in bytes. The last event may exceed it.
 const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
+/// The number of logins in one chunk of a snapshot.
+const SNAPSHOT_CHUNK_LOGINS: usize = 256;
 
 type ReplicationClient = ReplicationServiceClient<Channel>;
 /// The outer `Result` is the transport's, and the inner one is the follower's answer.
@@ -346,10 +348,19 @@ impl PeerRaftClient {
             last_event: snapshot.last.0,
             last_hash: last_hash.0.to_vec(),
             dedup_entries: snapshot.dedup_entries.clone(),
-            events: Vec::new(),
+            ..v1::InstallChunk::default()
         };
 
-        let chunks = Self::stream_snapshot_chunks(first_chunk, snapshot, EventSeq(probe.event));
+        // The table may be newer than the snapshot. The entries after the snapshot lead to the same table.
+        let logins =
+            snapshot.store.logins().map_err(|error| Status::internal(error.to_string()))?;
+        let mut leading_chunks = vec![first_chunk];
+        for part in logins.chunks(SNAPSHOT_CHUNK_LOGINS) {
+            let logins = part.iter().cloned().collect();
+            leading_chunks.push(v1::InstallChunk { logins, ..v1::InstallChunk::default() });
+        }
+
+        let chunks = Self::stream_snapshot_chunks(leading_chunks, snapshot, EventSeq(probe.event));
         let reply = client.install(chunks).await?.into_inner();
         wire::decode_vote(reply.vote)
     }
@@ -376,17 +387,17 @@ impl PeerRaftClient {
         Ok(())
     }
 
-    /// Streams `first_chunk`, and then the snapshot's events that follow the event `after`.
+    /// Streams `leading_chunks`, and then the snapshot's events that follow the event `after`.
     fn stream_snapshot_chunks(
-        first_chunk: v1::InstallChunk,
+        leading_chunks: Vec<v1::InstallChunk>,
         snapshot: SnapshotRef,
         mut after: EventSeq,
     ) -> ReceiverStream<v1::InstallChunk> {
         let (sender, stream) = mpsc::channel(2);
         tokio::task::spawn_blocking(move || {
             let SnapshotRef { store, last, .. } = snapshot;
-            let mut chunk = first_chunk;
-            while sender.blocking_send(chunk).is_ok() {
+            let mut chunks = leading_chunks;
+            while chunks.into_iter().all(|chunk| sender.blocking_send(chunk).is_ok()) {
                 // After a read error the stream ends early, and the receiver rejects the snapshot.
                 let page = store.read_raw_events(after, last, SNAPSHOT_CHUNK_BYTES);
                 let events = page.unwrap_or_default();
@@ -394,7 +405,7 @@ impl PeerRaftClient {
                     return;
                 }
                 after.0 += events.len() as u64;
-                chunk = v1::InstallChunk { events, ..v1::InstallChunk::default() };
+                chunks = vec![v1::InstallChunk { events, ..v1::InstallChunk::default() }];
             }
         });
         ReceiverStream::new(stream)

@@ -14,7 +14,7 @@ use writ_proto::v1::append_reply::Outcome;
 use writ_proto::v1::replication_service_server::ReplicationService;
 
 use super::state_machine::{Snapshot, SnapshotMeta};
-use super::{PeerTracker, Raft, RaftStore, SnapshotRef, codec, wire};
+use super::{LoginChange, PeerTracker, Raft, RaftStore, SnapshotRef, codec, wire};
 use crate::pki::ca::CertificateSubject;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::pki::staging;
@@ -77,19 +77,25 @@ impl ReplicationHandler {
     }
 
     /// Stores the events of a snapshot and verifies their hash chain. They take effect only once
-    /// Raft installs the snapshot.
+    /// Raft installs the snapshot. Returns the snapshot's table of logins.
     async fn receive_snapshot_events(
         &self,
         mut chunks: Streaming<v1::InstallChunk>,
         last: EventSeq,
         last_hash: Vec<u8>,
-    ) -> Result<(), Status> {
+    ) -> Result<Vec<LoginChange>, Status> {
+        let mut received_logins = Vec::new();
+
         // Append the chunks after this node's last event. `links` tracks the end of the hash chain.
         let last_held = self.state.borrow().last;
         let mut links =
             self.store.chain_links(last_held).map_err(error_status)?.unwrap_or_default();
         while let Some(chunk) = chunks.next().await {
-            let v1::InstallChunk { events, .. } = chunk?;
+            let v1::InstallChunk { events, logins, .. } = chunk?;
+            for (id, sealed) in logins {
+                received_logins.push(LoginChange { id, sealed: Some(sealed) });
+            }
+
             let store = Arc::clone(&self.store);
             let append_task =
                 tokio::task::spawn_blocking(move || store.append_stored_events(links, &events));
@@ -100,7 +106,7 @@ impl ReplicationHandler {
         // The chain must end where the snapshot does, unless this node is already past that point.
         let is_complete = links.seq() == last && links.hash().0[..] == last_hash[..];
         if is_complete || last <= last_held {
-            return Ok(());
+            return Ok(received_logins);
         }
         Err(Status::data_loss(format!(
             "the snapshot's events end at {}, expected {last}",
@@ -232,11 +238,12 @@ impl ReplicationService for ReplicationHandler {
         let last = EventSeq(last_event);
         let codec::AppliedPosition { last_log_id, last_membership, .. } =
             codec::decode_applied_position(&position).map_err(error_status)?;
-        self.receive_snapshot_events(chunks, last, last_hash).await?;
+        let received_logins = self.receive_snapshot_events(chunks, last, last_hash).await?;
 
         // The stored events take effect only when Raft installs the snapshot.
         let meta = SnapshotMeta { last_log_id, last_membership };
-        let snapshot = SnapshotRef { store: Arc::clone(&self.store), last, dedup_entries };
+        let snapshot =
+            SnapshotRef { store: Arc::clone(&self.store), last, dedup_entries, received_logins };
         let reply = self
             .raft
             .install_full_snapshot(vote, Snapshot { meta, snapshot })

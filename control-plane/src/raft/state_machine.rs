@@ -15,7 +15,8 @@ use writ_model::EventSeq;
 use super::checkpoint::StateCheckpoint;
 use super::store::{LOG_FAMILY, META_FAMILY, RaftStore, event_apply_error};
 use super::{
-    ApplyOutcome, DedupCache, DedupEntry, EventBatch, LogId, StoredMembership, Types, codec,
+    ApplyOutcome, DedupCache, DedupEntry, EventBatch, LogId, LoginChange, StoredMembership, Types,
+    codec,
 };
 
 const APPLIED_KEY: &str = "applied";
@@ -37,6 +38,8 @@ pub struct SnapshotRef {
     pub(super) last: EventSeq,
     /// The results of recent requests, as serialized by [`DedupCache`].
     pub(super) dedup_entries: Vec<u8>,
+    /// The table of logins, if the snapshot came from another node. A sender reads it from `store`.
+    pub(super) received_logins: Vec<LoginChange>,
 }
 
 /// A slot for the state that the writer computed while deciding a batch, so that the state machine
@@ -243,6 +246,7 @@ impl RaftStateMachine<Types> for EventStateMachine {
             match &entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(batch) => {
+                    self.store.put_login_changes(&mut write, &batch.login_changes)?;
                     answer = self.apply_batch(&mut state, &mut write, batch)?;
                 }
                 EntryPayload::Membership(membership) => {
@@ -301,6 +305,7 @@ impl RaftStateMachine<Types> for EventStateMachine {
 
         // One atomic write: after a crash the node has either the old log or the new one.
         let mut write = WriteBatch::default();
+        self.store.put_login_table(&mut write, &snapshot.received_logins)?;
         self.put_applied_position(&mut write, state.last)?;
         write.put_cf(
             self.store.column_family(META_FAMILY)?,
@@ -324,7 +329,8 @@ impl RaftStateMachine<Types> for EventStateMachine {
         let meta = SnapshotMeta { last_log_id, last_membership };
         let store = Arc::clone(&self.store);
         let dedup_entries = self.dedup.to_bytes();
-        Ok(Some(Snapshot { meta, snapshot: SnapshotRef { store, last, dedup_entries } }))
+        let snapshot = SnapshotRef { store, last, dedup_entries, received_logins: Vec::new() };
+        Ok(Some(Snapshot { meta, snapshot }))
     }
 }
 
@@ -421,7 +427,8 @@ impl RaftSnapshotBuilder<Types> for EventSnapshotBuilder {
         tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;
         let store = Arc::clone(&self.store);
         let dedup_entries = self.dedup.to_bytes();
-        let snapshot = SnapshotRef { store, last: self.last, dedup_entries };
+        let snapshot =
+            SnapshotRef { store, last: self.last, dedup_entries, received_logins: Vec::new() };
         Ok(Snapshot { meta, snapshot })
     }
 }

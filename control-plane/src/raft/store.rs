@@ -231,6 +231,20 @@ impl RaftStore {
         self.db.delete_cf(self.column_family(META_FAMILY)?, key).map_err(to_io_error)
     }
 
+    /// Returns the single values whose keys begin with `prefix`, each with the rest of its key.
+    pub(super) fn meta_texts_with_prefix(&self, prefix: &str) -> io::Result<Vec<(String, String)>> {
+        let mode = IteratorMode::From(prefix.as_bytes(), Direction::Forward);
+        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(io::Error::other);
+
+        let mut found = Vec::new();
+        for row in self.db.iterator_cf(self.column_family(META_FAMILY)?, mode) {
+            let (key, value) = row.map_err(to_io_error)?;
+            let Some(rest) = key.strip_prefix(prefix.as_bytes()) else { break };
+            found.push((text(rest)?, text(&value)?));
+        }
+        Ok(found)
+    }
+
     /// Iterates over the rows of `family` in order, starting at key `from`.
     pub(super) fn iter_rows_from(
         &self,

@@ -47,11 +47,7 @@ async fn the_store_passes_openrafts_suite() {
 
 fn entry(index: u64) -> RaftEntry {
     let leader_id = openraft::impls::leader_id_adv::LeaderId { term: 1, node_id: 1 };
-    let batch = EventBatch {
-        after: writ_model::EventSeq(index),
-        events: Vec::new(),
-        dedup_entries: Vec::new(),
-    };
+    let batch = EventBatch::new(EventSeq(index), Vec::new());
     RaftEntry { log_id: LogId { leader_id, index }, payload: EntryPayload::Normal(batch) }
 }
 
@@ -207,7 +203,7 @@ fn add_group_batch(state: &ControlState, name: &str) -> EventBatch {
         command: Command::Approvals(approvals::ApprovalCommand::ExpireDue), // only who and when are used
     };
     let events = chain_events(state, &submission, vec![event]).expect("sealed");
-    EventBatch { after: state.last, events, dedup_entries: Vec::new() }
+    EventBatch::new(state.last, events)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -386,7 +382,7 @@ async fn lower_log_level(leader: &LeaderHandle) {
     let event = Event::LevelRaised { level, required_version: "0.0".to_owned() };
     let events = chain_events(&state, &submission, vec![event]).expect("sealed");
 
-    let batch = EventBatch { after: state.last, events, dedup_entries: Vec::new() };
+    let batch = EventBatch::new(state.last, events);
     leader.raft().client_write(batch).await.expect("written");
     assert_eq!(leader.state().log.level, level);
 }
@@ -564,6 +560,40 @@ async fn partially_received_snapshot_is_discarded_on_restart() {
     assert_eq!(*machine.watch_state().borrow(), state, "and after a start");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_are_overwritten_outside_the_event_log_and_replaced_by_a_snapshot() {
+    let change = |id: &str, sealed: Option<&str>| super::LoginChange {
+        id: id.to_owned(),
+        sealed: sealed.map(str::to_owned),
+    };
+    let dir = tempfile::tempdir().expect("a directory");
+    let RaftNode { raft, state, store, .. } = start_node(dir.path()).await;
+    let first_event = add_group_batch(&Arc::clone(&state.borrow()), "a");
+    raft.client_write(first_event).await.expect("written");
+
+    for login_changes in [
+        vec![change("a", Some("old")), change("b", Some("old"))],
+        vec![change("a", Some("new")), change("b", None)],
+    ] {
+        let outdated = EventBatch::new(EventSeq(0), Vec::new());
+        raft.client_write(EventBatch { login_changes, ..outdated }).await.expect("written");
+    }
+    assert_eq!(store.logins().expect("read"), [("a".to_owned(), "new".to_owned())]);
+    assert_eq!(state.borrow().last, EventSeq(1));
+    raft.shutdown().await.expect("stopped");
+
+    let mut machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
+    let received_logins = vec![change("c", Some("sent"))];
+    let snapshot = super::SnapshotRef { received_logins, ..empty_snapshot(&store) };
+    machine.install_snapshot(&Default::default(), snapshot).await.expect("installed");
+    assert_eq!(store.logins().expect("read"), [("c".to_owned(), "sent".to_owned())]);
+}
+
 fn empty_snapshot(store: &Arc<RaftStore>) -> super::SnapshotRef {
-    super::SnapshotRef { store: Arc::clone(store), last: EventSeq(0), dedup_entries: Vec::new() }
+    super::SnapshotRef {
+        store: Arc::clone(store),
+        last: EventSeq(0),
+        dedup_entries: Vec::new(),
+        received_logins: Vec::new(),
+    }
 }

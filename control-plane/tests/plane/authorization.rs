@@ -19,10 +19,10 @@ use writ_proto::v1;
 use crate::world::{World, ports};
 
 // These lists repeat the table on purpose: opening a method takes a change in both places.
-const ANYBODY: &str = "UseInvitation LogIn ListProviders StartLogin FinishLogin RefreshLogin LogOut LogInWorkload \
+const ANYBODY: &str = "ShowInvitation UseInvitation LogIn ListProviders StartLogin FinishLogin RefreshLogin LogOut LogInWorkload \
     RedeemConsoleLink ShowCa JoinCluster AdmitWorkload Enroll Renew";
 const DELEGATE: &str = "WhoAmI ListDatabases FindEdges ListDelegations ShowApproval";
-const USER: &str = "ListReviews DecideMembership \
+const USER: &str = "ListReviews DecideMembership ConfirmLoginKey \
     Submit ListEnvironments IssueToken ListTokens StartDelegation CreateConsoleLink ListApprovals \
     WatchApprovals RequestAccess RequestDeployment RunDeployment ListSessions KillSession \
     DescribeAccess IssueConnectionToken RunQuery IssueSlackCode ShowSlackLink RemoveSlackLink StartDisclosureSearch";
@@ -156,7 +156,7 @@ async fn each_role_can_call_only_its_own_methods() {
     bearer(
         "an invitation",
         &sign_user_invitation_proof(dir, &invited, now()).expect("a proof"),
-        &["Invite"],
+        &["Invite ConfirmLoginKey"],
     )
     .await;
 

@@ -139,11 +139,21 @@ impl World {
         issued.expect("a token").into_inner().token
     }
 
-    /// Invites a user and redeems the invitation.
+    /// Invites a user, redeems the invitation, and confirms the key on the control plane's machine.
     pub(crate) async fn invite_and_redeem(&self, id: &str) -> v1::LogInReply {
         let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
         let invited = self.admin().invite(request).await.expect("invited").into_inner();
-        self.redeem(&invited.invitation, &Machine::new()).await.expect("let in")
+        let login = self.redeem(&invited.invitation, &Machine::new()).await.expect("let in");
+
+        let data_dir = self.running.ca_file.parent().expect("the data directory");
+        let user = id.parse().expect("an id");
+        let proof =
+            writ_control_plane::sign_user_invitation_proof(data_dir, &user, (ports().clock)());
+        let fingerprint = login.key_fingerprint.clone();
+        let request = v1::ConfirmLoginKeyRequest { principal: id.to_owned(), fingerprint };
+        let mut machine = self.with_token(&proof.expect("a proof"));
+        machine.confirm_login_key(request).await.expect("confirmed");
+        login
     }
 
     pub(crate) async fn redeem(

@@ -249,6 +249,7 @@ impl EdgeComponents {
                 behind_pooler: databases_behind_pooler(&databases, &unreachable_databases),
                 unreachable_databases,
                 credential_digests: sessions.credential_digests(),
+                logins: sessions.single_sign_on_logins(),
                 listeners: listeners.clone(),
                 mcp_url: mcp_url.clone(),
                 last_gap_micros: last_gap(),

@@ -94,6 +94,14 @@ impl VerifiedIdentity {
         principals.map(ToString::to_string).chain(token.map(|token| token.id().to_owned()))
     }
 
+    /// Returns the id of the single sign-on login that the session's token comes from.
+    pub(crate) fn single_sign_on_login(&self) -> Option<&str> {
+        let PresentedCredential::Token(token) = &self.credential else { return None };
+        let is_user = self.principal().kind() == writ_model::PrincipalKind::User;
+        let is_from_login = token.authentication().is_some() && token.delegation().is_none();
+        (is_user && is_from_login).then(|| token.id())
+    }
+
     /// Returns true if the credential is still valid under `config`.
     pub(crate) fn is_valid_under(&self, config: &EdgeConfig) -> bool {
         self.are_principals_active(config)

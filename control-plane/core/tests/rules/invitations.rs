@@ -1,8 +1,9 @@
 //! Tests of invitations, including those that need a second administrator (C6).
 
+use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::identity::invitation::{INVITATION_LIFETIME_MAX, LOGIN_KEY_LIFETIME};
-use writ_control_core::{Command, Event, EventHash, IssuedToken, Refusal, identity};
-use writ_model::config::TokenKey;
+use writ_control_core::{ActorName, Command, Event, EventHash, IssuedToken, Refusal, identity};
+use writ_model::config::{TokenKey, login_key_fingerprint};
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 
 use crate::world::*;
@@ -17,6 +18,17 @@ fn hash(number: u8) -> EventHash {
 
 fn key(number: u8) -> TokenKey {
     TokenKey { id: format!("k{number}"), ed25519_public: vec![number; 32] }
+}
+
+/// Returns the command that confirms the key from invitation `number`.
+pub(crate) fn confirm_key(who: &str, number: u8) -> Command {
+    let fingerprint = login_key_fingerprint(&key(number).ed25519_public);
+    identity::IdentityCommand::ConfirmLoginKey {
+        id: id(who),
+        fingerprint,
+        is_single_sign_on: false,
+    }
+    .into()
 }
 
 pub(crate) fn set_groups(who: &str, groups: &[&str]) -> Command {
@@ -52,6 +64,12 @@ impl World {
         self.try_run(person(who), command)
     }
 
+    /// Redeems an invitation from the bootstrap account, and confirms the key on a control plane machine.
+    pub(crate) fn redeem_and_confirm(&mut self, who: &str, number: u8) {
+        self.redeem(who, number).expect("the rule is off");
+        self.ok(ActorName::System, confirm_key(who, number));
+    }
+
     fn keys(&self, who: &str) -> Vec<TokenKey> {
         let keys = self.state.valid_login_keys(&id(who), self.now);
         keys.into_iter().map(|login| login.key.clone()).collect()
@@ -68,13 +86,13 @@ impl World {
             );
             world.invite("user:admin", who, number);
         }
-        world.redeem(ADA, 101).expect("the rule is off");
+        world.redeem_and_confirm(ADA, 101);
         world
     }
 
     /// Logs Bob in, which turns the rule on.
     pub(crate) fn with_bob_logged_in(mut self) -> Self {
-        self.redeem(BOB, 102).expect("the rule is off");
+        self.redeem_and_confirm(BOB, 102);
         self
     }
 
@@ -206,4 +224,65 @@ fn login_key_of_small_order_is_refused() {
         assert!(matches!(world.refused(person("user:dana"), command), Refusal::Invalid(_)));
     }
     world.redeem("user:dana", 1).expect("control: another key is accepted");
+}
+
+fn is_unconfirmed(world: &World, who: &str) -> bool {
+    world.state.has_unconfirmed_key(&id(who), world.now)
+}
+
+#[test]
+fn the_rule_waits_until_a_control_plane_machine_has_confirmed_the_second_key() {
+    for inviter in [ADA, "user:admin"] {
+        let mut world = World::with_one_administrator();
+        world.invite(inviter, BOB, 1);
+        world.redeem(BOB, 1).expect("redeemed");
+        for who in [ADA, BOB, "user:admin"] {
+            let refused = world.refused(person(who), confirm_key(BOB, 1));
+            assert!(refused.to_string().contains("--local"), "{who}: {refused}");
+        }
+        world.refused(ActorName::System, confirm_key(BOB, 2));
+        world.refused(person(ADA), ClusterCommand::SetAdministratorRule { enabled: true }.into());
+        assert!(!world.state.needs_two_administrators());
+
+        let events = world.ok(ActorName::System, confirm_key(BOB, 1));
+        assert_eq!(kinds(&events), ["login_key_confirmed", "two_administrator_rule_set"]);
+    }
+}
+
+#[test]
+fn another_administrator_confirms_a_key_and_a_renewal_keeps_that() {
+    let mut world = World::with_two_administrators();
+    world.run_approved(person(ADA), BOB, world.invitation("user:dana", 1));
+    world.redeem("user:dana", 1).expect("redeemed");
+    assert!(is_unconfirmed(&world, "user:dana"), "an approval confirms nothing");
+
+    for actor in [person(ADA), ActorName::System] {
+        let refused = world.refused(actor, confirm_key("user:dana", 1));
+        assert!(refused.to_string().ends_with(BOB), "{refused}");
+    }
+    for who in ["user:dana", "user:ben", "user:admin"] {
+        world.refused(person(who), confirm_key("user:dana", 1));
+    }
+    world.ok(person(BOB), confirm_key("user:dana", 1));
+
+    world.advance_ms(LOGIN_KEY_LIFETIME.0 - 1);
+    let renewal = identity::IdentityCommand::UseLoginKey { invitation: hash(1), proof: hash(2) };
+    world.ok(person("user:dana"), renewal.into());
+    assert!(!is_unconfirmed(&world, "user:dana"));
+}
+
+#[test]
+fn a_key_from_a_held_account_is_held_too() {
+    let mut world = World::with_one_administrator();
+    world.invite(ADA, ADA, 1);
+    world.redeem(ADA, 1).expect("redeemed");
+    assert!(!is_unconfirmed(&world, ADA), "control: nobody holds Ada's account");
+
+    // Ada has Bob's first key, and uses it to invite Bob.
+    for (inviter, number) in [(ADA, 2), (BOB, 3)] {
+        world.invite(inviter, BOB, number);
+        world.redeem(BOB, number).expect("redeemed");
+    }
+    world.ok(ActorName::System, confirm_key(BOB, 2));
+    assert!(is_unconfirmed(&world, BOB) && !world.state.needs_two_administrators());
 }

@@ -4,7 +4,7 @@
 use writ_control_core::identity::holders::ASSUMED_SESSION_LIFETIME;
 use writ_control_core::{Command, Refusal, identity};
 
-use crate::invitations::{id, issue_token, set_groups};
+use crate::invitations::{confirm_key, id, issue_token, set_groups};
 use crate::passwords::{remove, set_password};
 use crate::world::*;
 
@@ -66,7 +66,7 @@ fn issuer_of_a_service_token_cannot_approve_requests_of_the_services_agent() {
 
 /// The administrator could have logged in as the invited user.
 #[test]
-fn an_inviter_and_the_users_of_her_unapproved_invitations_count_as_one_person() {
+fn an_inviter_and_the_users_with_her_unconfirmed_keys_count_as_one_person() {
     for is_held in [true, false] {
         let mut world = World::with_one_administrator();
         world.ok(person(ADA), set_groups(ADA, &["admins", "dba"]));
@@ -75,17 +75,17 @@ fn an_inviter_and_the_users_of_her_unapproved_invitations_count_as_one_person() 
         users.iter().for_each(|(who, number)| drop(world.invite(ADA, who, *number)));
         let mut world = world.with_bob_logged_in();
         for (who, number) in users {
-            if !is_held {
-                world.run_approved(person(ADA), BOB, world.invitation(who, number));
-            }
             world.redeem(who, number).expect("a new user");
+            if !is_held {
+                world.ok(person(BOB), confirm_key(who, number));
+            }
             let promotion = set_groups(who, &["admins", "dba"]);
             let shown = world.propose(&person(ADA), &promotion);
             assert_eq!(
                 world.state.approvals[&shown]
                     .request
                     .reason
-                    .contains("user:ada alone issued the invitation inv-"),
+                    .contains("user:ada had the invitation inv-"),
                 is_held
             );
             world.run_approved(person(ADA), BOB, promotion);

@@ -22,7 +22,7 @@ use crate::grpc::watch_streams::WatchStream;
 /// The greatest age of a single sign-on for which the console issues a token.
 const RECENT_LOGIN_AGE_MAX: DurationMs = DurationMs::from_seconds(15 * 60);
 /// The lifetime of a token for database clients. Tools such as DBeaver keep opening connections with it.
-const CONNECTION_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(60 * 60);
+pub(crate) const CONNECTION_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(60 * 60);
 /// The lifetime of the token with which an edge starts one query. It allows for the edge's clock.
 const QUERY_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(2 * 60);
 

@@ -320,6 +320,19 @@ impl SessionRegistry {
         )
     }
 
+    /// Returns the single sign-on logins that have open sessions, for the heartbeat (ADR 37).
+    #[must_use]
+    pub fn single_sign_on_logins(&self) -> Vec<String> {
+        let all = self.snapshot();
+        let logins: std::collections::BTreeSet<&str> =
+            all.iter().filter_map(|(proven, _)| proven.single_sign_on_login()).collect();
+        logins
+            .into_iter()
+            .take(session_credentials::REPORTED_LOGINS_MAX)
+            .map(str::to_owned)
+            .collect()
+    }
+
     /// Returns a snapshot of the sessions, so that the caller can iterate without holding the lock.
     fn snapshot(&self) -> Vec<(Arc<VerifiedIdentity>, EventSender)> {
         let open = self.open.lock();

@@ -16,7 +16,7 @@ fn is_rule_on(world: &World) -> bool {
 
 fn log_in(world: &mut World, who: &str, number: u8) {
     world.invite("user:admin", who, number);
-    world.redeem(who, number).expect("the rule is off");
+    world.redeem_and_confirm(who, number);
 }
 
 #[test]
@@ -48,7 +48,8 @@ fn the_rule_turns_on_with_a_second_person_and_off_only_with_an_approval() {
         assert!(matches!(world.refused(person(who), set_rule(false)), Refusal::Forbidden { .. }));
     }
     world.run_approved(person("user:ben"), "user:carol", set_rule(false));
-    log_in(&mut world, "user:carol", 4);
+    world.invite("user:carol", "user:carol", 4);
+    world.redeem("user:carol", 4).expect("the rule is off");
     assert!(!is_rule_on(&world), "a known administrator's login changes nothing");
     world.ok(person("user:ben"), set_rule(true));
     assert!(is_rule_on(&world));

@@ -83,6 +83,12 @@ impl ScimResource {
 }
 
 impl ScimDirectory {
+    /// Returns true if the provider has provisioned `user`, and so reports that user's deactivation.
+    #[must_use]
+    pub fn has_user(&self, user: &PrincipalId) -> bool {
+        self.by_principal.contains_key(user)
+    }
+
     /// Returns true if `other` is a clone of this directory with the same users and groups.
     #[must_use]
     pub fn ptr_eq(&self, other: &Self) -> bool {
