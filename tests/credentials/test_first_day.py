@@ -126,6 +126,7 @@ def test_a_new_installation_works_behind_proxies_while_the_password_rotates(site
         ada, dana, dora, audrey = map(site, ["ada", "dana", "dora", "audrey"])
         for laptop in ada, dana, dora, audrey:
             laptop.output("writ join", server.output(f"writ identities invite user:{laptop.home.name}"))
+        site.confirm_key("dora")
         prints(dana, "writ connect shop -- -c 'SELECT email FROM customers LIMIT 1'", "***@***.***")
 
         flooder = site.address("flooder")

@@ -2,10 +2,10 @@
 
 import json
 
+from approvals.helpers import writ_json
 from evidence.test_correct_use import export, now
 from sso.people import Machine, logged_in
 from testkit import tools
-from testkit.dev import writ_json
 
 
 def join(dev, invitation):

@@ -93,6 +93,16 @@ class Site:
         self.confirm_key("second")
         assert RULE_IS_ON.match(first.output("writ cluster two-administrators"))
 
+    def login_key(self, name):
+        """Returns the user who is logged in on the machine `name`, and the fingerprint of the key."""
+        user = json.loads(self(name).output("writ whoami --json"))
+        return user["principal"], user["key_fingerprint"]
+
+    def confirm_key(self, name):
+        """Confirms that key on a control plane machine."""
+        server = next(it for it in self.machines.values() if "control-plane" in it.services)
+        server.output("writ identities confirm {} --fingerprint {} --local".format(*self.login_key(name)))
+
     def __call__(self, name):
         if name not in self.machines:
             self.machines[name] = LocalMachine(self, name)

@@ -198,6 +198,7 @@ def workload_identity(page, site):
     page.run(ada, "add-workload", {"https://token.actions.githubusercontent.com": issuer.url})
     ada.output("writ identities add user:alan --group admins")
     site("alan").output("writ join", ada.output("writ identities invite user:alan"))
+    site.confirm_key("alan")
     claims = {"iss": issuer.url, "aud": "writ", "sub": "repo:acme/shop:ref:refs/heads/main", "iat": now, "exp": now + 600}
     job = without_login(site, "job", WRIT_WORKLOAD_TOKEN=signed(issuer.key, claims))
     job.write("migration.sql", "ALTER TABLE products ADD COLUMN weight int;\n")
@@ -374,7 +375,13 @@ def operations(page, site):
 
 def two_administrators(page, site):
     ada, dora = site("ada"), site("dora")
+    for name in "bob", "bea":
+        ada.output(f"writ identities add user:{name}")
+        site(name).output("writ join", ada.output(f"writ identities invite user:{name}"))
+    key_of = lambda name: dict(zip(["user:bob", "3f2a-91c0-77de-0b14-c5e8-6a02"], site.login_key(name)))
+    page.run(site("cp1"), "--local", NO_SUDO | key_of("bob"))
     page.run(ada, "identities groups", {"dboris": "dora"})
+    page.run(dora, "identities confirm", key_of("bea"))
     assert re.search("Rule is on +yes", page.run(dora, "show the rule"))
     ada.output("rm policies/*")
     ada.write("policies/mfa.cedar", Page("guides/single-sign-on").block("cedar"))
@@ -410,6 +417,7 @@ PAGES = {
 def test_the_administrators_guides_work_on_an_installation_with_a_joined_edge(programs, site):
     install(site)
     site("dana").output("writ join", site("ada").output("writ identities invite user:dana"))
+    site.confirm_key("dana")
     site("cp1").output("openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=web -keyout web.key -out web.pem "
                        "-addext subjectAltName=IP:cp1.example.org,IP:127.0.0.1 -addext basicConstraints=CA:FALSE")
     for path, follow in PAGES.items():

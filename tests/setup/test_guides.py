@@ -107,12 +107,14 @@ def install(site):
     until("the roles", lambda: first.output(harden, site.dev.superuser_password()), interval=0.5, ignore=AssertionError)
     for name in "ada", "dora", "audrey":
         site(name).output("writ join", first.output(f"writ identities invite user:{name}"))
+        site.confirm_key(name)
     shows(site("dora"), psql("SELECT email FROM customers LIMIT 1"), "***@***.***")
 
 
 def connecting(page, site):
     dana = site("dana")
     page.run(dana, "writ join", {"ADDRESS": site("ada").output("writ identities invite user:dana")})
+    site.confirm_key("dana")
     assert "user:dana" in page.run(dana, "whoami")
     assert "shop" in page.run(dana, "databases list")
     query = "SELECT email FROM customers LIMIT 1"

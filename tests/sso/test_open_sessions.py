@@ -10,12 +10,13 @@ import urllib.parse
 import psycopg2
 import pytest
 
+from approvals.helpers import writ_json
 from console.test_sign_on import signed_in
 from monitoring.helpers import alerts, wait_for_alert
 from monitoring.test_long_life import restart_control_plane
 from testkit import tools
 from testkit.cluster import Node
-from testkit.dev import until, writ_json
+from testkit.dev import until
 
 from .people import Employee, Machine, connect, events, is_closed, logged_in
 

@@ -24,7 +24,7 @@ const VERSION_CHARS_MAX: usize = 40;
 const DESTINATION_CHARS_MAX: usize = 100;
 /// The kinds of event that change the configuration, with their labels and the JSON pointer to
 /// their subject.
-const CONFIG_EVENT_KINDS: [(&str, &str, &str); 21] = [
+const CONFIG_EVENT_KINDS: [(&str, &str, &str); 22] = [
     ("policies_applied", "Policies applied", ""),
     ("environment_set", "Environment saved", "/environment/name"),
     ("database_set", "Database saved", "/database/name"),
