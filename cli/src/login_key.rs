@@ -25,7 +25,7 @@ pub(crate) struct LoginKey {
 impl LoginKey {
     /// Generates a new key.
     pub(crate) fn generate() -> Result<Self> {
-        Self::from_seed(rand::random())
+        Self::from_seed(writ_node::random::bytes())
     }
 
     /// Parses a key serialized by [`LoginKey::to_hex`].

@@ -129,7 +129,7 @@ pub(crate) fn read_or_create_secret(path: &Path) -> Result<String> {
     if let Ok(text) = std::fs::read_to_string(path) {
         return Ok(text.trim().to_owned());
     }
-    let secret = hex::encode(rand::random::<[u8; 16]>());
+    let secret = hex::encode(writ_node::random::bytes::<16>());
     write_private(path, &secret)?;
     Ok(secret)
 }

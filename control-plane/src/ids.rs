@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use sha2::{Digest, Sha256};
 use writ_control_core::ActorName;
+use writ_model::crypto::Sha256;
 use writ_model::{Secret, Timestamp};
 
 /// Fills a buffer with random bytes.
@@ -54,7 +54,7 @@ pub(crate) struct RequestDigest {
 impl RequestDigest {
     /// Finishes `hash`, which has been given the whole request.
     pub(crate) fn from_hasher(hash: Sha256) -> Self {
-        let secret_seed = Secret::new(hash.clone().chain_update("secret seed").finalize().into());
+        let secret_seed = Secret::new(hash.clone().chain_update("secret seed").finalize());
         Self { key: hex::encode(hash.finalize()), secret_seed }
     }
 

@@ -49,7 +49,7 @@ impl ControlPlanePorts {
         };
         Self {
             clock: Arc::new(clock),
-            random: Arc::new(|bytes: &mut [u8]| rand::fill(bytes)),
+            random: Arc::new(writ_node::random::fill),
             check_policies: Arc::new(check_policies),
             durability: Durability::Synced,
             console: Arc::new(|_| axum::Router::new()),

@@ -4,9 +4,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
 use writ_model::Secret;
+use writ_model::crypto::hmac_sha256;
 use writ_node::atomic_file::{self, FileAccess, PendingFile};
 
 /// Minimum length of the secret, in bytes.
@@ -71,7 +70,7 @@ impl MaskKey {
     }
 
     fn from_secret(secret: &[u8]) -> Self {
-        let key = hmac(secret, KEY_DERIVATION_LABEL);
+        let key = hmac_sha256(secret, &[KEY_DERIVATION_LABEL]);
         let blocks = [0x36, 0x5c].map(|pad| {
             let mut block = [pad; BLOCK_BYTES];
             block.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
@@ -79,16 +78,6 @@ impl MaskKey {
         });
         Self { blocks }
     }
-}
-
-fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
-    // HMAC accepts keys of any length, so the fallback is unreachable.
-    Hmac::<Sha256>::new_from_slice(key)
-        .map(|mut mac| {
-            mac.update(message);
-            mac.finalize().into_bytes().into()
-        })
-        .unwrap_or_default()
 }
 
 fn create_key_file(path: &Path, random: &(dyn Fn(&mut [u8]) + Send + Sync)) -> io::Result<Vec<u8>> {
@@ -124,7 +113,7 @@ mod tests {
         fs::write(&path, "0123456789abcdef0123456789abcdef\n").expect("a file");
         let key = MaskKey::open(Some(&path), dir.path(), &random).expect("a key");
         let block = |pad: u8| {
-            let key = hmac(b"0123456789abcdef0123456789abcdef", KEY_DERIVATION_LABEL);
+            let key = hmac_sha256(b"0123456789abcdef0123456789abcdef", &[KEY_DERIVATION_LABEL]);
             let padded = (0..64).map(|at| key.get(at).copied().unwrap_or(0) ^ pad);
             padded.map(|b| format!("{b:02x}")).collect::<String>()
         };

@@ -4,7 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prost::Message;
-use sha2::{Digest, Sha256};
+use writ_model::crypto::Sha256;
 use writ_proto::v1;
 
 /// The length of the checksum, in bytes. It detects a token that was truncated or mistyped.

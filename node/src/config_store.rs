@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, UnparsedPublicKey};
 use prost::Message;
-use sha2::{Digest, Sha256};
 use writ_model::config::{EdgeConfig, EnrolledNode};
+use writ_model::crypto::Sha256;
 use writ_model::time::ClockSetBack;
 use writ_model::{EnvironmentName, Epoch, EventSeq, Timestamp};
 use writ_proto::convert::ConvertError;
@@ -70,7 +70,7 @@ pub enum StoreError {
 #[must_use]
 pub fn root_hash(resources: &BTreeMap<String, Vec<u8>>) -> [u8; 32] {
     root_hash_from_digests(
-        resources.iter().map(|(key, bytes)| (key.as_str(), Sha256::digest(bytes).into())),
+        resources.iter().map(|(key, bytes)| (key.as_str(), Sha256::digest(bytes))),
     )
 }
 
@@ -85,7 +85,7 @@ pub fn root_hash_from_digests<'a>(
         hash.update(key.as_bytes());
         hash.update(digest);
     }
-    hash.finalize().into()
+    hash.finalize()
 }
 
 /// Signs `resources` as `environment`'s set at `epoch`, without a position in the log. For tests.
@@ -186,10 +186,7 @@ type ResourceMap = BTreeMap<Arc<str>, Arc<HashedResource>>;
 fn hash_resource(
     v1::KeyedResource { key, resource }: v1::KeyedResource,
 ) -> (Arc<str>, Arc<HashedResource>) {
-    (
-        key.into(),
-        Arc::new(HashedResource { digest: Sha256::digest(&resource).into(), bytes: resource }),
-    )
+    (key.into(), Arc::new(HashedResource { digest: Sha256::digest(&resource), bytes: resource }))
 }
 
 /// A verified configuration. Its content comes only from [`ConfigStore::accept_snapshot`] and

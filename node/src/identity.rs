@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use prost::Message;
 use rcgen::{CertificateParams, KeyPair};
-use sha2::{Digest, Sha256};
 use tonic::transport::{Channel, Endpoint, Identity};
 use writ_model::Timestamp;
+use writ_model::crypto::Sha256;
 use writ_proto::v1;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 

@@ -25,6 +25,7 @@ pub mod peer;
 pub mod platform;
 pub mod preface_timeout;
 mod removal;
+pub mod secrets;
 pub mod text_diff;
 pub mod token;
 pub mod unauthenticated;
@@ -42,6 +43,7 @@ pub use files::{read as read_file, remove as remove_file, write as write_file};
 pub use identity::{NodeIdentity, enroll_or_load, is_enrolled};
 pub use last_contact::LastContact;
 pub use removal::NodeRemoval;
+pub use secrets::random;
 use writ_model::{EnvironmentName, Timestamp};
 use writ_proto::v1;
 

@@ -14,8 +14,8 @@ use rustls::crypto::aws_lc_rs;
 use rustls::{DigitallySignedStruct, OtherError, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use sha2::{Digest, Sha256};
 use tonic::transport::{ClientTlsConfig, Endpoint, Identity};
+use writ_model::crypto::Sha256;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 const SCHEME: &str = "writ://";
@@ -110,7 +110,7 @@ impl PeerIdentity {
 /// Returns the SHA-256 of a certificate's public key. A node's name is bound to this digest.
 pub fn public_key_digest(certificate: &CertificateDer<'_>) -> Result<[u8; 32], PeerError> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| PeerError::Unreadable)?;
-    Ok(Sha256::digest(&parsed.public_key().subject_public_key.data).into())
+    Ok(Sha256::digest(&parsed.public_key().subject_public_key.data))
 }
 
 /// The reason that TLS to a peer cannot be configured.

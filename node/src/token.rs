@@ -12,10 +12,10 @@ use std::str::FromStr;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use writ_model::config::{
     ActorError, EdgeConfig, PrincipalLookup, TokenKey, resolve_actor, resolve_delegated_actor,
 };
+use writ_model::crypto::Sha256;
 use writ_model::{
     Actor, AuthenticationFacts, Delegation, EnvironmentName, Epoch, PrincipalId, Timestamp,
 };
@@ -373,7 +373,7 @@ pub struct SignatureCache(Mutex<HashMap<[u8; 32], (TokenKey, TokenClaims)>>);
 
 impl SignatureCache {
     fn verified_claims(&self, token: &str, keys: &[TokenKey]) -> Result<TokenClaims, TokenError> {
-        let digest: [u8; 32] = Sha256::digest(token).into();
+        let digest: [u8; 32] = Sha256::digest(token);
         // C6: ignore a cached entry if its key is no longer trusted.
         if let Some((_, claims)) = self.0.lock().get(&digest).filter(|(key, _)| keys.contains(key))
         {

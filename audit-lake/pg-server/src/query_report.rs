@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 use pgwire::messages::PgWireBackendMessage;
 use pgwire::messages::response::NotificationResponse;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use writ_audit::record::{BindValue, BindValues};
 use writ_lake_query::plan::read_detection::LakeReadFlag;
+use writ_model::crypto::Sha256;
 
 /// The interval after which an identical query is recorded again.
 const DEDUP_WINDOW: Duration = Duration::from_secs(3_600);
@@ -203,7 +203,7 @@ impl QueryReporterState {
         };
         let shape = serde_json::to_vec(&(text, &report.zone, &report.settings, &report.binds))
             .unwrap_or_default();
-        let shape: [u8; 32] = Sha256::digest(shape).into();
+        let shape: [u8; 32] = Sha256::digest(shape);
         let is_known =
             |(at, known): &(Instant, i64)| now.duration_since(*at) < DEDUP_WINDOW && from >= *known;
         if self.last_reported.get(&shape).is_some_and(is_known) {
@@ -229,7 +229,7 @@ pub(super) fn detect_log_tailing_query(query: &Query) -> Option<TailPosition> {
     let place = std::mem::replace(number, "0".to_owned()).parse().ok()?;
     // Hash the debug form, because two different strings with quotes in them may print as the same
     // SQL.
-    Some(TailPosition(Sha256::digest(format!("{query:?}")).into(), place))
+    Some(TailPosition(Sha256::digest(format!("{query:?}")), place))
 }
 
 /// Returns true if a query reads a single table and is either unordered or ordered by `lake_index`.

@@ -301,7 +301,7 @@ impl LakeRecorder {
         body: RecordBody,
     ) -> ChainedRecord {
         let record = Record { source: self.source.clone(), seq: state.seq + 1, at, body };
-        let bytes = record.to_bytes(rand::random());
+        let bytes = record.to_bytes(writ_node::random::bytes());
         let (seq, chain) = state.append(&bytes);
         ChainedRecord { seq, bytes, chain }
     }

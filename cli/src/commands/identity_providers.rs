@@ -80,7 +80,7 @@ async fn generate_and_print_scim_token(
     settings: &ClientSettings,
     provider: String,
 ) -> Result<CommandOutcome> {
-    let token = format!("writ-scim-{}", hex::encode(rand::random::<[u8; 32]>()));
+    let token = format!("writ-scim-{}", hex::encode(writ_node::random::bytes::<32>()));
     let change = build_add_trust_change(scim_token_trust(provider, &token));
     submit_federation_change(&mut client::connect(settings).await?, change).await?;
     print_result(settings.format, &token, &json!({ "token": token }));

@@ -4,14 +4,14 @@
 //! receives only its SCRAM verifier.
 
 use std::io::IsTerminal;
-use std::num::NonZeroU32;
 
-use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use writ_model::Secret;
-use writ_model::password::{ITERATIONS, KEY_BYTES, PasswordKeys, SALT_BYTES};
+use writ_model::crypto::scram::SaltedPassword;
+use writ_model::password::SALT_BYTES;
+use writ_node::random;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -83,7 +83,7 @@ async fn set(
     // A service can have several passwords. SCRAM sends the salt before the client proves which one
     // it knows, so they must share one salt. Only the first password gets a new one.
     let salt = match existing.salt.as_slice() {
-        [] => random_bytes::<SALT_BYTES>(),
+        [] => random::bytes::<SALT_BYTES>(),
         existing_salt => existing_salt
             .try_into()
             .map_err(|_| Failure::other("unsupported salt length; upgrade `writ`"))?,
@@ -91,7 +91,7 @@ async fn set(
 
     // The control plane receives only the keys that are derived from the password.
     let password = if from_stdin { read_password()? } else { generate_password() };
-    let keys = derive_scram_keys(password.expose(), &salt);
+    let keys = SaltedPassword::new(password.expose(), &salt).keys();
     let change = v1::SetPassword {
         id: id.clone(),
         salt: salt.to_vec(),
@@ -121,14 +121,8 @@ async fn set(
     Ok(CommandOutcome::Done)
 }
 
-fn random_bytes<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    rand::fill(&mut bytes);
-    bytes
-}
-
 fn generate_password() -> Secret<String> {
-    Secret::new(URL_SAFE_NO_PAD.encode(random_bytes::<GENERATED_PASSWORD_BYTES>()))
+    Secret::new(URL_SAFE_NO_PAD.encode(random::bytes::<GENERATED_PASSWORD_BYTES>()))
 }
 
 fn read_password() -> Result<Secret<String>> {
@@ -149,35 +143,16 @@ fn validate_length(password: &str) -> Result<Secret<String>> {
     Ok(Secret::new(password.to_owned()))
 }
 
-/// Derives the SCRAM-SHA-256 keys (RFC 5802). A password that SASLprep (RFC 4013) rejects is used
-/// unchanged, as in every PostgreSQL client.
-fn derive_scram_keys(password: &str, salt: &[u8; SALT_BYTES]) -> PasswordKeys {
-    let prepared = stringprep::saslprep(password).unwrap_or(password.into());
-    let mut salted = [0; KEY_BYTES];
-    let iterations = NonZeroU32::new(ITERATIONS).unwrap_or(NonZeroU32::MIN);
-    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, prepared.as_bytes(), &mut salted);
-    let key = hmac::Key::new(hmac::HMAC_SHA256, &salted);
-    let client_key = hmac::sign(&key, b"Client Key");
-    let secret = |bytes: &[u8]| {
-        let mut key = [0; KEY_BYTES];
-        key.copy_from_slice(bytes);
-        Secret::new(key)
-    };
-    PasswordKeys {
-        stored_key: secret(digest::digest(&digest::SHA256, client_key.as_ref()).as_ref()),
-        server_key: secret(hmac::sign(&key, b"Server Key").as_ref()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use base64::engine::general_purpose::STANDARD;
+    use writ_model::password::PasswordKeys;
 
     use super::*;
 
     fn base64_keys(password: &str, salt: &str) -> (String, String) {
         let salt = STANDARD.decode(salt).expect("base64").try_into().expect("16 bytes");
-        let PasswordKeys { stored_key, server_key } = derive_scram_keys(password, &salt);
+        let PasswordKeys { stored_key, server_key } = SaltedPassword::new(password, &salt).keys();
         (STANDARD.encode(stored_key.expose()), STANDARD.encode(server_key.expose()))
     }
 

@@ -69,7 +69,7 @@ pub(super) fn console_factory(config: &ControlPlaneFile) -> Result<ConsoleFactor
             export_dir: export_dir.clone(),
         };
         let clock = Arc::new(super::startup::now);
-        let random = Arc::new(rand::random);
+        let random = Arc::new(writ_node::random::bytes);
         writ_console::router(settings, ConsolePorts { admin_service, proof, clock, random })
     }))
 }

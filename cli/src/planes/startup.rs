@@ -253,7 +253,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     let ports = EdgePorts {
         clock: clock(),
         new_session_id: Arc::new(new_session_id),
-        random: Arc::new(|bytes: &mut [u8]| rand::fill(bytes)),
+        random: Arc::new(writ_node::random::fill),
     };
     match start(config, ports).await {
         Ok(running) => Ok(RunningPlane::Edge(Box::new(running))),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, header};
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
+use writ_model::crypto::Sha256;
 use writ_model::{DurationMs, Timestamp};
 use writ_proto::v1;
 
@@ -174,7 +174,7 @@ impl Console {
         }
 
         // Only the browser has the id. The store keeps its hash.
-        sessions.insert(Sha256::digest(&id).into(), Arc::new(session));
+        sessions.insert(Sha256::digest(&id), Arc::new(session));
         self.set_cookie_header(SESSION_COOKIE, &id, SESSION_LIFETIME)
     }
 
@@ -190,7 +190,7 @@ impl Console {
     }
 
     fn session_key(&self, headers: &HeaderMap) -> Option<[u8; 32]> {
-        self.read_cookie(headers, SESSION_COOKIE).map(|id| Sha256::digest(id).into())
+        self.read_cookie(headers, SESSION_COOKIE).map(Sha256::digest)
     }
 
     /// Returns the session that the request's cookie names.

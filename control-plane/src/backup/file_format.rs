@@ -2,27 +2,28 @@
 //! that cannot be reordered undetected.
 //!
 //! The file begins with [`MAGIC`], one byte for the format version, the name of the recovery key (4
-//! bytes) and an encapsulated secret (32 bytes). Each part follows as a 4-byte big-endian length
-//! and the ciphertext. The encryption is HPKE (RFC 9180) with X25519, HKDF-SHA-256 and AES-256-GCM.
+//! bytes) and an encapsulated secret (65 bytes). Each part follows as a 4-byte big-endian length
+//! and the ciphertext. The encryption is HPKE (RFC 9180) with P-256, HKDF-SHA-256 and AES-256-GCM.
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
 use std::str::FromStr;
 
-use aws_lc_rs::agreement::{PrivateKey, X25519};
+use aws_lc_rs::agreement::{ECDH_P256, PrivateKey};
 use prost::Message;
-use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256;
+use rustls::crypto::aws_lc_rs::hpke::DH_KEM_P256_HKDF_SHA256_AES_256;
 use rustls::crypto::hpke::{
     EncapsulatedSecret, Hpke, HpkeOpener, HpkePrivateKey, HpkePublicKey, HpkeSealer,
 };
-use sha2::{Digest, Sha256};
+use writ_model::crypto::Sha256;
 
 const MAGIC: &[u8] = b"writ control plane backup\n";
 /// The start of a backup from before the first release. Its format version is also 1.
 const DEVELOPMENT_BUILD_MAGIC: &[u8] = b"writ backup\n";
 /// The format version that this release writes. A reader rejects versions that it does not know.
 const FORMAT_VERSION: u8 = 1;
-const KEY_BYTES: usize = 32;
+/// The length of a public key and of an encapsulated secret: an uncompressed point.
+const KEY_BYTES: usize = 65;
 const KEY_NAME_BYTES: usize = 4;
 /// The size of the header that precedes the encapsulated secret.
 const HEADER_PREFIX_BYTES: usize = MAGIC.len() + 1 + KEY_NAME_BYTES;
@@ -125,13 +126,13 @@ pub struct InvalidRecoveryKey;
 impl RecoveryKey {
     /// Generates a new key.
     pub(crate) fn generate() -> Result<Self, SealError> {
-        let made = DH_KEM_X25519_HKDF_SHA256_AES_256.generate_key_pair();
+        let made = DH_KEM_P256_HKDF_SHA256_AES_256.generate_key_pair();
         let (_, secret) = made.map_err(|_| SealError::Seal)?;
         Self::from_secret(secret).ok_or(SealError::Seal)
     }
 
     fn from_secret(secret: HpkePrivateKey) -> Option<Self> {
-        let key = PrivateKey::from_private_key(&X25519, secret.secret_bytes()).ok()?;
+        let key = PrivateKey::from_private_key(&ECDH_P256, secret.secret_bytes()).ok()?;
         let public = key.compute_public_key().ok()?;
         let recipient = RecoveryPublicKey(public.as_ref().try_into().ok()?);
         Some(Self { secret, recipient })
@@ -173,7 +174,7 @@ impl<W: Write> PartSealer<W> {
     pub(crate) fn new(mut out: W, recipient: &RecoveryPublicKey) -> Result<Self, SealError> {
         let prefix = [MAGIC, &[FORMAT_VERSION], &recipient.name().0].concat();
         let public = HpkePublicKey(recipient.0.to_vec());
-        let sealing = DH_KEM_X25519_HKDF_SHA256_AES_256.setup_sealer(&prefix, &public);
+        let sealing = DH_KEM_P256_HKDF_SHA256_AES_256.setup_sealer(&prefix, &public);
         let (EncapsulatedSecret(secret), sealer) = sealing.map_err(|_| SealError::Seal)?;
         out.write_all(&prefix)?;
         out.write_all(&secret)?;
@@ -237,7 +238,7 @@ impl<R: Read> PartOpener<R> {
         // derivation, so any change to it makes decryption fail.
         let mut secret = vec![0; KEY_BYTES];
         file.read_exact(&mut secret).map_err(map_read_error)?;
-        let suite = DH_KEM_X25519_HKDF_SHA256_AES_256;
+        let suite = DH_KEM_P256_HKDF_SHA256_AES_256;
         let opener = suite.setup_opener(&EncapsulatedSecret(secret), &prefix, &key.secret);
         let opener = opener.map_err(|_| SealError::Altered)?;
         Ok(Self { file, opener })
@@ -364,7 +365,6 @@ mod tests {
         let read: RecoveryKey = format!(" {text}\n").parse().expect("read");
         assert_eq!(read.expose_secret_text(), text);
         assert!(!format!("{key:?}").contains(&text[KEY_PREFIX.len() + 2 * KEY_NAME_BYTES + 1..]));
-        // In the middle: X25519 does not look at a few bits of either end.
         let place = text.len() - 20;
         let other = if text.as_bytes()[place] == b'0' { "1" } else { "0" };
         let slip = format!("{}{other}{}", &text[..place], &text[place + 1..]);

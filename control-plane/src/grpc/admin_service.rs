@@ -46,8 +46,7 @@ impl AdminService for AdminRpcs {
         let caller = auth::caller(&request)?;
         self.count_command(&caller, request.get_ref())?;
         let seal_password = |id: &PrincipalId, salt, keys: &_| {
-            let sealed =
-                self.keys.current_key_set().password_sealer.seal(id, salt, keys, &self.ids.random);
+            let sealed = self.keys.current_key_set().password_sealer.seal(id, salt, keys);
             sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
         };
 

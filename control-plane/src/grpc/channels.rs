@@ -117,7 +117,7 @@ impl AdminHandler {
             .proposed_secrets()
             .filter_map(authors_secret_in)
             .find(|proposed| Some(proposed) != secret_in_use.as_ref());
-        proposed_secret.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec())
+        proposed_secret.unwrap_or_else(|| writ_node::random::bytes::<32>().to_vec())
     }
 
     pub(crate) async fn set_channel(

@@ -15,7 +15,6 @@ use http_body_util::{BodyExt, BodyStream, Full, Limited, StreamBody};
 use openraft::ReadPolicy;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
-use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +24,7 @@ use tonic::codegen::{Body as _, BoxFuture, Service, http};
 use tonic::transport::Channel;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use writ_control_core::ControlState;
+use writ_model::crypto::Sha256;
 use writ_node::idempotent_retry::{
     REQUEST_ID_BYTES_MAX, REQUEST_ID_HEADER, RetryOutcome, is_retryable, transport_error_status,
     unknown_outcome_status,
@@ -364,9 +364,9 @@ impl LeaderForwarder {
         Ok(match body {
             ForwardedBody::Whole(bytes) => request_dedup_key(parts, client, bytes),
             // A stream is never retried, so its key is random.
-            ForwardedBody::Stream(_) => {
-                RequestDigest::from_hasher(Sha256::new_with_prefix(self.ids.new_secret("stream")))
-            }
+            ForwardedBody::Stream(_) => RequestDigest::from_hasher(
+                Sha256::new().chain_update(self.ids.new_secret("stream")),
+            ),
         })
     }
 

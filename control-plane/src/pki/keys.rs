@@ -10,9 +10,9 @@ use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
-use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 use writ_control_core::ControlState;
+use writ_model::crypto::Sha256;
 use writ_model::{Secret, Timestamp};
 
 use crate::ids::{IdGenerator, REQUEST, RandomSource, RequestId};
@@ -72,11 +72,7 @@ impl KeySet {
     /// Each key rotation creates a generation of keys. `in_use` names the `current` one, which
     /// signs, the `overlapping` earlier ones, which are still trusted, and the `staged` one, which
     /// is about to become current. Fails if the current one is not among `generations`.
-    fn new(
-        in_use: KeysInUse,
-        generations: Vec<Arc<KeyGeneration>>,
-        random: &RandomSource,
-    ) -> Result<Self, KeysError> {
+    fn new(in_use: KeysInUse, generations: Vec<Arc<KeyGeneration>>) -> Result<Self, KeysError> {
         // A generation is identified by the id of its token key.
         let find_generation = |id: &String| generations.iter().find(|keys| keys.token.id == *id);
         let current = match &in_use.current {
@@ -109,8 +105,8 @@ impl KeySet {
             own_issuer: Arc::clone(own_issuer),
             trusted_pem: trusted.iter().map(|keys| keys.ca.pem()).collect(),
             password_sealer: PasswordSealer::new(&every_seed).map_err(failed)?,
-            stored_values: ValueSealer::new(&every_seed, random.clone()).map_err(failed)?,
-            client_values: ValueSealer::new(&trusted_seeds, random.clone()).map_err(failed)?,
+            stored_values: ValueSealer::new(&every_seed).map_err(failed)?,
+            client_values: ValueSealer::new(&trusted_seeds).map_err(failed)?,
             // Control plane nodes need a certificate from the current CA. Edges and lakes may still
             // have one from an overlapping CA.
             member_verifier: client_verifier(std::iter::once(current))?,
@@ -176,7 +172,7 @@ impl ControlPlaneKeys {
     ) -> Result<Self, KeysError> {
         let all = KeyGeneration::load_all(dir, now, random)?.into_iter().map(Arc::new).collect();
         Ok(Self {
-            set: watch::Sender::new(Arc::new(KeySet::new(KeysInUse::load(dir)?, all, random)?)),
+            set: watch::Sender::new(Arc::new(KeySet::new(KeysInUse::load(dir)?, all)?)),
             change_lock: Mutex::default(),
             dir: dir.to_owned(),
             random: random.clone(),
@@ -271,7 +267,7 @@ impl ControlPlaneKeys {
         in_use: KeysInUse,
         all: Vec<Arc<KeyGeneration>>,
     ) -> Result<(), KeysError> {
-        let set = KeySet::new(in_use, all, &self.random)?;
+        let set = KeySet::new(in_use, all)?;
         set.in_use.save(&self.dir)?;
         self.set.send_replace(Arc::new(set));
         Ok(())

@@ -1,13 +1,11 @@
 //! Encrypts password verifiers. The log, backups and the lake store them, but only edges use them.
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::error::Unspecified;
-use aws_lc_rs::hmac;
 use writ_control_core::identity::password::{Salt, SealedKeys, ServicePasswords};
+use writ_model::crypto::hmac_sha256;
 use writ_model::password::{KEY_BYTES, PasswordKeys, PasswordVerifiers};
 use writ_model::{EnvironmentName, PrincipalId, Secret};
-
-use crate::ids::RandomSource;
 
 /// The key derivation label of the encryption key. It must not be used for anything else.
 const PASSWORD_KDF_LABEL: &[u8] = b"writ vault: password keys";
@@ -24,20 +22,18 @@ pub(crate) struct PasswordSealer {
 }
 
 fn derive_key(seed: &[u8], purpose: &[u8]) -> [u8; KEY_BYTES] {
-    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), purpose);
-    let mut key = [0; KEY_BYTES];
-    key.copy_from_slice(tag.as_ref());
-    key
+    hmac_sha256(seed, &[purpose])
 }
 
 /// AES-256-GCM keys for one purpose. The first key encrypts, and any of them decrypts.
-pub(super) struct SealingKeys(Vec<LessSafeKey>);
+pub(super) struct SealingKeys(Vec<RandomizedNonceKey>);
 
 impl SealingKeys {
     /// Derives one key from each seed.
     pub(super) fn new(seeds: &[&[u8]], purpose: &[u8]) -> Result<Self, Unspecified> {
-        let key = |seed: &&[u8]| UnboundKey::new(&AES_256_GCM, &derive_key(seed, purpose));
-        let keys = seeds.iter().map(|seed| key(seed).map(LessSafeKey::new));
+        let keys = seeds
+            .iter()
+            .map(|seed| RandomizedNonceKey::new(&AES_256_GCM, &derive_key(seed, purpose)));
         keys.collect::<Result<_, _>>().map(Self)
     }
 
@@ -46,14 +42,10 @@ impl SealingKeys {
         &self,
         associated: &[u8],
         mut bytes: Vec<u8>,
-        random: &RandomSource,
     ) -> Result<Vec<u8>, Unspecified> {
-        let mut nonce = [0; NONCE_LEN];
-        random(&mut nonce);
         let key = self.0.first().ok_or(Unspecified)?;
-        let unique = Nonce::assume_unique_for_key(nonce);
-        key.seal_in_place_append_tag(unique, Aad::from(associated), &mut bytes)?;
-        Ok([&nonce[..], &bytes].concat())
+        let nonce = key.seal_in_place_append_tag(Aad::from(associated), &mut bytes)?;
+        Ok([&nonce.as_ref()[..], &bytes].concat())
     }
 
     /// Returns the plaintext, or `None` if no key authenticates `sealed` with `associated`.
@@ -99,12 +91,11 @@ impl PasswordSealer {
         principal: &PrincipalId,
         salt: Salt,
         keys: &PasswordKeys,
-        random: &RandomSource,
     ) -> Result<SealedKeys, Unspecified> {
         let PasswordKeys { stored_key, server_key } = keys;
         let sealed = [&stored_key.expose()[..], server_key.expose()].concat();
         let aad = associated_data(principal, salt);
-        self.keys.seal(&aad, sealed, random).map(SealedKeys)
+        self.keys.seal(&aad, sealed).map(SealedKeys)
     }
 
     fn open(
@@ -147,8 +138,6 @@ impl PasswordSealer {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use writ_control_core::identity::password::ServicePassword;
     use writ_model::Timestamp;
 
@@ -156,7 +145,6 @@ mod tests {
 
     #[test]
     fn sealed_password_decrypts_only_with_the_same_key_principal_and_salt() {
-        let random: RandomSource = Arc::new(|bytes: &mut [u8]| bytes.fill(7));
         let vault = PasswordSealer::new(&[&[1; 32]]).expect("a vault");
         let keys = PasswordKeys {
             stored_key: Secret::new([8; KEY_BYTES]),
@@ -164,7 +152,7 @@ mod tests {
         };
         let batch: PrincipalId = "service:batch".parse().expect("an id");
         let salt = Salt([3; 16]);
-        let sealed = vault.seal(&batch, salt, &keys, &random).expect("sealed");
+        let sealed = vault.seal(&batch, salt, &keys).expect("sealed");
         assert!(!sealed.0.windows(8).any(|bytes| bytes == [8; 8] || bytes == [9; 8]));
         let passwords = |vault: &PasswordSealer, principal: &str, salt, keys: &SealedKeys| {
             let set_at = Timestamp(1);

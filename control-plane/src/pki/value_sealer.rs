@@ -7,7 +7,6 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::ids::RandomSource;
 use crate::pki::sealing::SealingKeys;
 
 /// The key derivation label. It must not be used for anything else.
@@ -16,13 +15,12 @@ const KDF_LABEL: &[u8] = b"writ vault: sealed values";
 /// Encrypts and authenticates values. A value opens only for the purpose that it was sealed for.
 pub(crate) struct ValueSealer {
     keys: SealingKeys,
-    random: RandomSource,
 }
 
 impl ValueSealer {
     /// The first of `seeds` encrypts, and all of them decrypt.
-    pub(crate) fn new(seeds: &[&[u8]], random: RandomSource) -> Result<Self, Unspecified> {
-        Ok(Self { keys: SealingKeys::new(seeds, KDF_LABEL)?, random })
+    pub(crate) fn new(seeds: &[&[u8]]) -> Result<Self, Unspecified> {
+        Ok(Self { keys: SealingKeys::new(seeds, KDF_LABEL)? })
     }
 
     /// Returns `value` as opaque URL-safe text.
@@ -32,7 +30,7 @@ impl ValueSealer {
         value: &impl Serialize,
     ) -> Result<String, Unspecified> {
         let bytes = serde_json::to_vec(value).map_err(|_| Unspecified)?;
-        Ok(URL_SAFE_NO_PAD.encode(self.keys.seal(purpose.as_bytes(), bytes, &self.random)?))
+        Ok(URL_SAFE_NO_PAD.encode(self.keys.seal(purpose.as_bytes(), bytes)?))
     }
 
     /// Like [`Self::seal`], but returns one of `known` if it holds the same value.
@@ -57,20 +55,17 @@ impl ValueSealer {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     #[test]
     fn sealed_value_decrypts_only_with_the_same_purpose_and_key() {
-        let sealer = |seed: u8| {
-            ValueSealer::new(&[&[seed; 32]], Arc::new(|bytes: &mut [u8]| bytes.fill(7)))
-                .expect("key")
-        };
+        let sealer = |seed: u8| ValueSealer::new(&[&[seed; 32]]).expect("key");
         let sealed = sealer(1).seal("login", &"secret").expect("sealed");
         assert_eq!(sealer(1).open("login", &sealed), Some("secret".to_owned()));
         assert_eq!(sealer(1).open::<String>("refresh", &sealed), None);
         assert_eq!(sealer(2).open::<String>("login", &sealed), None);
-        assert_eq!(sealer(1).open::<String>("login", &sealed.replacen('B', "C", 1)), None);
+        let other_start = if sealed.starts_with('A') { "B" } else { "A" };
+        let altered = format!("{other_start}{}", &sealed[1..]);
+        assert_eq!(sealer(1).open::<String>("login", &altered), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use sha2::{Digest, Sha256};
+use writ_model::crypto::Sha256;
 
 use crate::detachable;
 
@@ -41,13 +41,10 @@ impl fmt::Display for ChainHash {
 }
 
 /// Returns the SHA-256 of the concatenated parts.
-///
-/// This runs for every record on the hot path. The `sha2` crate uses CPU instructions where
-/// available and keeps its state on the stack, whereas OpenSSL's interface allocates.
 pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     let mut hasher = Sha256::new();
     parts.iter().for_each(|part| hasher.update(part));
-    hasher.finalize().into()
+    hasher.finalize()
 }
 
 /// An encoded record with its position in the hash chain, as it is spooled and shipped.

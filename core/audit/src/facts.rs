@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
+use writ_model::crypto::Sha256;
 use writ_model::facts::{DdlFacts, RowsUse, SessionEffect, WriteExtent};
 use writ_model::{
     ColumnRef, OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag, Timestamp,
@@ -260,7 +260,7 @@ impl RecordedFacts {
     pub fn digest(&self) -> FactsDigest {
         let mut bytes = Vec::new();
         self.put(&mut bytes);
-        FactsDigest(Sha256::digest(&bytes).into())
+        FactsDigest(Sha256::digest(&bytes))
     }
 }
 
@@ -322,7 +322,7 @@ impl EncodedInputs {
         let mut encoded = Vec::new();
         let mut of_inputs = Vec::new();
         facts.put(&mut encoded);
-        let digest = FactsDigest(Sha256::digest(&encoded).into());
+        let digest = FactsDigest(Sha256::digest(&encoded));
         inputs(digest).put(&mut of_inputs);
         let written_period = AtomicU64::new(0);
         Self { inputs: of_inputs.into(), facts: encoded.into(), digest, written_period }

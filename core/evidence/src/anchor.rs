@@ -4,8 +4,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use sha2::{Digest, Sha256};
 use writ_audit::{Checkpoint, KeyId, MerkleHash};
+use writ_model::crypto::Sha256;
 
 use crate::record_line::parse_hash;
 

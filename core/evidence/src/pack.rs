@@ -6,12 +6,12 @@ use std::io::{self, Write};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use writ_audit::merkle::leaf_hash;
 use writ_audit::witness::CheckpointNote;
 use writ_audit::{
     DecodeError, MerkleFrontier, MerkleHash, PublicKey, Record, SignedCheckpoint, detachable,
 };
+use writ_model::crypto::Sha256;
 
 use crate::checkpoints::CheckpointRange;
 use crate::evidence::Evidence;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use sha2::{Digest, Sha256};
 use writ_audit::MerkleHash;
 use writ_audit::merkle::{leaf_hash, verify_inclusion};
+use writ_model::crypto::Sha256;
 
 use crate::evidence::Evidence;
 use crate::merkle::MerkleTree;
@@ -88,7 +88,7 @@ pub fn draw_sample_indexes(
 ) -> Vec<u64> {
     let key = |leaf: &MerkleHash| {
         let sha256 = Sha256::new().chain_update(seed).chain_update([0]).chain_update(leaf.0);
-        <[u8; 32]>::from(sha256.finalize())
+        sha256.finalize()
     };
     let mut drawn: Vec<_> = leaves.iter().map(|(index, leaf)| (key(leaf), *index)).collect();
     drawn.sort_unstable();

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::crypto::Sha256;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use crate::credential::{ClientCertificate, CloudCredential, VaultRef};
 use crate::disclosure::DisclosureIndex;

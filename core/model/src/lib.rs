@@ -8,6 +8,7 @@ pub mod catalog;
 pub mod channel;
 pub mod config;
 pub mod credential;
+pub mod crypto;
 pub mod database_reference;
 pub mod decision;
 pub mod delegation;

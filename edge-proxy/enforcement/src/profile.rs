@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use sha2::{Digest, Sha256};
 use writ_audit::record::{self, ColumnUse, DecisionKind, OpaquePart, TextValue};
 use writ_audit::{DecisionInputs, EncodedInputs, RecordedFacts, StatementProfile};
+use writ_model::crypto::Sha256;
 use writ_model::{
     ColumnMasks, ColumnRef, Decision, OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag,
 };
@@ -116,10 +116,7 @@ pub fn statement_text_for_record(
 
     // Very long SQL is identified only by its digest.
     if text.len() > RECORDED_TEXT_BYTES_MAX {
-        return TextValue::Digest {
-            sha256: Sha256::digest(text).into(),
-            length: text.len() as u64,
-        };
+        return TextValue::Digest { sha256: Sha256::digest(text), length: text.len() as u64 };
     }
 
     // The literals are also removed if one of them may be a secret.

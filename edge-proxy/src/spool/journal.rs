@@ -129,7 +129,7 @@ impl SpoolJournal {
     pub fn write_record(&self, at: Timestamp, body: RecordBody) {
         self.shared.write_gap_record(at);
         let counts = SpoolQuotas::are_enforced(&self.shared.spool);
-        let salt = rand::random();
+        let salt = writ_node::random::bytes();
         let mut bytes = 0;
         let written = self.shared.spool.append(at, |header, out| {
             let before = out.len();
@@ -290,7 +290,7 @@ impl SpoolJournal {
 
         // The seal is a salted digest for the record. It is computed before the spool is locked, so
         // that other sessions do not wait for it.
-        let seal = SaltedDigest::for_intent(intent, rand::random());
+        let seal = SaltedDigest::for_intent(intent, writ_node::random::bytes());
 
         // Measure the record while encoding it, so that the quota can be charged for it.
         let mut record_bytes = 0;
@@ -438,7 +438,7 @@ impl Journal for SpoolJournal {
     fn write_disclosure(&mut self, at: Timestamp, disclosure: &DisclosureRef<'_>) {
         let spool = &self.shared.spool;
         let counts = SpoolQuotas::are_enforced(spool);
-        let salt = rand::random();
+        let salt = writ_node::random::bytes();
         let append = |disclosure: &DisclosureRef<'_>, reserve_bytes| {
             let mut bytes = 0;
             let seq = spool.append_leaving_free_bytes(reserve_bytes, at, |header, out| {

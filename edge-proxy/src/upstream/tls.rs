@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use ::aws_lc_rs::digest;
 use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName};
-use sha2::{Digest, Sha256, Sha384, Sha512};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -183,18 +183,15 @@ pub(crate) fn server_channel_binding(stream: &TlsStream<TcpStream>) -> Option<Ve
 pub(crate) fn channel_binding_hash(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     // md5, sha1 and sha256 with RSA or ECDSA; then sha384; then sha512.
-    match parsed.signature_algorithm.algorithm.to_id_string().as_str() {
+    let algorithm = match parsed.signature_algorithm.algorithm.to_id_string().as_str() {
         "1.2.840.113549.1.1.4"
         | "1.2.840.113549.1.1.5"
         | "1.2.840.10045.4.1"
         | "1.2.840.113549.1.1.11"
-        | "1.2.840.10045.4.3.2" => Some(Sha256::digest(certificate).to_vec()),
-        "1.2.840.113549.1.1.12" | "1.2.840.10045.4.3.3" => {
-            Some(Sha384::digest(certificate).to_vec())
-        }
-        "1.2.840.113549.1.1.13" | "1.2.840.10045.4.3.4" => {
-            Some(Sha512::digest(certificate).to_vec())
-        }
-        _ => None,
-    }
+        | "1.2.840.10045.4.3.2" => &digest::SHA256,
+        "1.2.840.113549.1.1.12" | "1.2.840.10045.4.3.3" => &digest::SHA384,
+        "1.2.840.113549.1.1.13" | "1.2.840.10045.4.3.4" => &digest::SHA512,
+        _ => return None,
+    };
+    Some(digest::digest(algorithm, certificate).as_ref().to_vec())
 }

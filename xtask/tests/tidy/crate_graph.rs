@@ -256,6 +256,27 @@ fn crates_depend_only_on_allowed_workspace_crates() {
     }
 }
 
+/// The feature `fips` replaces only AWS-LC. Tests may use other libraries, as independent references.
+#[test]
+fn only_aws_lc_provides_cryptography() {
+    const OTHER_LIBRARIES: &[&str] =
+        &["sha1", "sha1_smol", "sha2", "md-5", "hmac", "rand", "getrandom", "ring", "openssl"];
+    // These uses protect nothing. docs/reference/fips.md lists them.
+    let expected = [("writ", "rand"), ("writ-evidence", "sha1_smol")];
+
+    let metadata = metadata();
+    let mut found = BTreeSet::new();
+    for package in workspace_packages(&metadata) {
+        for dependency in json_array(package, "dependencies") {
+            let name = json_str(dependency, "name");
+            if dependency["kind"].is_null() && OTHER_LIBRARIES.contains(&name) {
+                found.insert((json_str(package, "name"), name));
+            }
+        }
+    }
+    assert_eq!(found, expected.into());
+}
+
 /// Returns true if `text` uses the crate `name` in a path or an import.
 fn uses_crate(text: &str, name: &str) -> bool {
     text.match_indices(name).any(|(at, _)| {

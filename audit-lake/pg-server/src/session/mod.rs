@@ -149,7 +149,7 @@ impl SqlSessions {
         let is_protocol_3_0 = startup.protocol_number_minor == 0;
         let key_len = if is_protocol_3_0 { short_key_len } else { long_key_len };
         let mut key_bytes = vec![0; key_len];
-        rand::fill(&mut key_bytes[..]);
+        writ_node::random::fill(&mut key_bytes[..]);
         let key = SecretKey::Bytes(key_bytes.into());
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let (cancel, _registration) = self.running.register(number, key.clone());

@@ -4,8 +4,8 @@
 //! without signatures another writer to the bucket could get forged records signed (L2).
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 use writ_audit::keys::{PublicKey, SigningKey};
+use writ_model::crypto::Sha256;
 
 /// The domain-separation prefix of the signed message.
 const SIGNING_CONTEXT: &[u8] = b"writ bucket object v1\n";
@@ -46,6 +46,6 @@ impl SignedObject {
 
     /// Returns true if `key` signed this object under `name`.
     pub(super) fn is_signed_by(&self, name: &str, key: PublicKey) -> bool {
-        is_valid_signature(name, &Sha256::digest(&self.bytes).into(), &self.signature, key)
+        is_valid_signature(name, &Sha256::digest(&self.bytes), &self.signature, key)
     }
 }

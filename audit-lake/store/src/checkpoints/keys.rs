@@ -59,7 +59,7 @@ fn create(path: &Path) -> Result<SigningKey, StoreError> {
         std::fs::create_dir_all(parent).map_err(file_error(parent))?;
     }
     let mut seed = [0_u8; KEY_BYTES];
-    rand::fill(&mut seed);
+    writ_node::random::fill(&mut seed);
     let text = hex::encode(seed) + "\n";
     PendingFile::with_contents(
         atomic_file::directory_of(path),

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 use writ_audit::erasure::SignedErasure;
 use writ_audit::retirement::SignedRetirement;
+use writ_model::crypto::Sha256;
 
 use crate::delta::actions::{action_timestamp, check_matches_expected};
 use crate::delta::table::{DataFile, LakePosition};

@@ -14,7 +14,7 @@ use parquet::arrow::arrow_reader::{
 use parquet::basic::{Compression, Encoding, ZstdLevel};
 use parquet::column::writer::ColumnCloseResult;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
-use sha2::{Digest, Sha256};
+use writ_model::crypto::Sha256;
 
 use crate::delta::log::CommittedFile;
 use crate::delta::table::{DataFile, file_error, sync_to_disk};

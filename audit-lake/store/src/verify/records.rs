@@ -11,10 +11,10 @@ use arrow::datatypes::Schema;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use parquet::file::metadata::PageIndexPolicy;
-use sha2::{Digest, Sha256};
 use writ_audit::chain::{ChainError, ChainHash, ChainState, ChainedRecordRef};
 use writ_audit::record::{ControlEvent, Record, RecordBody};
 use writ_audit::{detachable, merkle};
+use writ_model::crypto::Sha256;
 
 use super::checkpoint_chain::TrustedCheckpoints;
 use super::log_heads::LogHeadVerifier;

@@ -187,7 +187,7 @@ async fn request_deployment(
     reason: &str,
 ) -> Result<OwnRequest> {
     // The run key is the secret that lets this process use the approval.
-    let run_key = rand::random::<[u8; 32]>().to_vec();
+    let run_key = writ_node::random::bytes::<32>().to_vec();
     let request = v1::RequestDeploymentRequest {
         environment: entry.environment,
         database: entry.name,
@@ -313,7 +313,7 @@ async fn run_migration_tool(
     // The command learns the port and a random password from its environment variables.
     const ANY_FREE_PORT: u16 = 0;
     let (listener, port) = super::bind_local_port(ANY_FREE_PORT).await?;
-    let password = hex::encode(rand::random::<[u8; 16]>());
+    let password = hex::encode(writ_node::random::bytes::<16>());
     let connector = engines::commands_for(route.engine).connect;
     let variables = connector.migration_variables(&route.database, port, &password);
 

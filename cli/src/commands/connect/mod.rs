@@ -134,7 +134,7 @@ async fn run_through_local_port(
     client_arguments: &[String],
 ) -> Result<CommandOutcome> {
     let (listener, port) = bind_local_port(0).await?;
-    let password = hex::encode(rand::random::<[u8; 16]>());
+    let password = hex::encode(writ_node::random::bytes::<16>());
 
     let engine = route.engine;
     let command =

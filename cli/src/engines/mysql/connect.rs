@@ -116,7 +116,7 @@ async fn relay_login(
     }
     let (edge, mut greeting) = GreetedEdge::connect(route).await?;
     // The edge is not verified yet, so it must not choose the challenge for the local password.
-    greeting.challenge.nonce = hex::encode(rand::random::<[u8; 10]>()).into_bytes();
+    greeting.challenge.nonce = hex::encode(writ_node::random::bytes::<10>()).into_bytes();
     greeting.capabilities &= capability::OFFERED & !capability::SSL | capability::MYSQL;
     let request = check_local_password(client, &greeting, &access.password).await?;
     access.was_used.store(true, Ordering::Relaxed);

@@ -11,7 +11,7 @@ pub(crate) mod time;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use maud::{Html, html};
-use sha2::{Digest, Sha256};
+use writ_model::crypto::Sha256;
 use writ_model::text::format_thousands;
 pub(crate) use writ_model::text::pluralize;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::value::RawValue;
-use sha2::{Digest, Sha256};
+use writ_model::crypto::Sha256;
 use writ_model::{Epoch, EventSeq, Timestamp};
 
 use super::Event;
@@ -184,7 +184,7 @@ fn chain_hash(previous_hash: EventHash, body: &str) -> EventHash {
     hash.update(previous_hash.0);
     hash.update(body);
     hash.update(b"}");
-    EventHash(hash.finalize().into())
+    EventHash(hash.finalize())
 }
 
 fn matches_stored_hash(stored: &str, previous_hash: EventHash, hash: EventHash) -> bool {

@@ -1,6 +1,6 @@
 //! The numbered sections of the report.
 
-use sha2::{Digest, Sha256};
+use writ_model::crypto::Sha256;
 
 use super::formatting::{escape_invisible, format_thousands, truncate_and_escape};
 use super::{

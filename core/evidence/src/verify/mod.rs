@@ -12,9 +12,9 @@ use std::thread::{self, ScopedJoinHandle};
 
 use diff::FileComparer;
 use gzip::StrictGzipReader;
-use sha2::{Digest, Sha256};
 use writ_audit::PublicKey;
 use writ_audit::witness::{CosignedTree, WitnessPolicy};
+use writ_model::crypto::Sha256;
 
 use crate::anchor::Anchor;
 use crate::checkpoints::CheckpointRange;

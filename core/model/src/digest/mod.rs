@@ -10,7 +10,7 @@ mod definitions;
 
 use std::collections::BTreeSet;
 
-use sha2::{Digest, Sha256};
+use crate::crypto::Sha256;
 
 use crate::ids::{ColumnRef, GroupName, PrincipalId};
 
@@ -42,7 +42,7 @@ impl DigestBuilder {
     /// Returns the digest.
     #[must_use]
     pub fn finish(&self) -> [u8; 32] {
-        self.0.clone().finalize().into()
+        self.0.clone().finalize()
     }
 
     fn write_length(&mut self, length: usize) {

@@ -1,10 +1,9 @@
 //! Verifies a service's password, or a proof of it, against the stored SCRAM-SHA-256 keys (RFC 5802).
 
-use hmac::digest::CtOutput;
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::{Digest, Sha256};
 use writ_model::Secret;
-use writ_model::password::{ITERATIONS, KEY_BYTES, PASSWORDS_MAX, PasswordVerifiers, SALT_BYTES};
+use writ_model::crypto::scram::SaltedPassword;
+use writ_model::crypto::{Sha256, constant_time_eq, hmac_sha256};
+use writ_model::password::{KEY_BYTES, PASSWORDS_MAX, PasswordVerifiers, SALT_BYTES};
 
 /// The domain separator for deriving mock salts. It must not be used for anything else.
 const MOCK_SALT_DOMAIN: &[u8] = b"writ scram mock salt\0";
@@ -49,24 +48,18 @@ impl ScramVerifier {
     /// deterministically from `secret`, and it rejects every proof.
     #[must_use]
     pub fn mock(secret: &Secret<ScramKey>, user: &str) -> Self {
-        let derived = hmac(secret.expose(), &[MOCK_SALT_DOMAIN, user.as_bytes()]);
+        let derived = hmac_sha256(secret.expose(), &[MOCK_SALT_DOMAIN, user.as_bytes()]);
         let mut salt = [0; SALT_BYTES];
         salt.iter_mut().zip(derived).for_each(|(to, from)| *to = from);
         Self { salt, keys: [None; PASSWORDS_MAX] }
     }
 
-    /// Returns true if `password` is one of the principal's. It is not normalized, which changes no ASCII text.
+    /// Returns true if `password` is one of the principal's.
     #[must_use]
     pub fn accepts_password(&self, password: &str) -> bool {
-        let mut block = hmac(password.as_bytes(), &[&self.salt, &1_u32.to_be_bytes()]);
-        let mut salted = block;
-        for _ in 1..ITERATIONS {
-            block = hmac(password.as_bytes(), &[&block]);
-            salted.iter_mut().zip(block).for_each(|(sum, byte)| *sum ^= byte);
-        }
-        let stored_key = Sha256::digest(hmac(&salted, &[b"Client Key"]));
+        let stored_key = SaltedPassword::new(password, &self.salt).keys().stored_key;
         let matches = self.keys.map(|keys| {
-            constant_time_eq(&stored_key, &keys.map_or([0; KEY_BYTES], |it| it.stored_key))
+            constant_time_eq(stored_key.expose(), &keys.map_or([0; KEY_BYTES], |it| it.stored_key))
         });
         matches.contains(&true)
     }
@@ -85,7 +78,7 @@ impl ScramVerifier {
         auth_message: &[&[u8]],
     ) -> Option<[u8; KEY_BYTES]> {
         let server_key = self.matching_server_key(proof, auth_message)?;
-        Some(hmac(&server_key, auth_message))
+        Some(hmac_sha256(&server_key, auth_message))
     }
 
     /// Returns the server key of the password that `proof` matches. Every slot is checked,
@@ -97,7 +90,7 @@ impl ScramVerifier {
             let mut client_key = *proof;
             client_key
                 .iter_mut()
-                .zip(hmac(&stored_key, auth_message))
+                .zip(hmac_sha256(&stored_key, auth_message))
                 .for_each(|(key, s)| *key ^= s);
             let known = constant_time_eq(&Sha256::digest(client_key), &stored_key);
             if let Some(keys) = keys
@@ -108,18 +101,4 @@ impl ScramVerifier {
         }
         proven
     }
-}
-
-fn hmac(key: &[u8], parts: &[&[u8]]) -> ScramKey {
-    // HMAC accepts keys of any length, so this cannot fail.
-    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(key) else { return [0; KEY_BYTES] };
-    parts.iter().for_each(|part| mac.update(part));
-    mac.finalize().into_bytes().into()
-}
-
-/// Compares hashes in constant time, so that the lengths do not leak either.
-#[must_use]
-pub fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
-    let hashed = |bytes| CtOutput::<Sha256>::new(Sha256::digest(bytes));
-    hashed(left) == hashed(right)
 }

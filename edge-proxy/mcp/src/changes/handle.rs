@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use sha2::{Digest, Sha256};
+use writ_model::crypto::Sha256;
 use writ_model::{DelegationId, SessionId};
 
 use crate::Refusal;

@@ -1,6 +1,6 @@
 //! The packets of a login, in both directions.
 
-use sha2::{Digest, Sha256};
+use writ_model::crypto::{Sha256, legacy_sha1};
 
 use super::packet::{FieldReader, put_counted};
 
@@ -81,9 +81,8 @@ pub fn caching_sha2_response(password: &[u8], nonce: &[u8]) -> Vec<u8> {
 /// Returns the response of `mysql_native_password`.
 #[must_use]
 pub fn native_password_response(password: &[u8], nonce: &[u8]) -> Vec<u8> {
-    let sha1 = |bytes: &[u8]| sha1_smol::Sha1::from(bytes).digest().bytes();
-    let hash = sha1(password);
-    let pad = sha1(&[nonce, &sha1(&hash)].concat());
+    let hash = legacy_sha1(password);
+    let pad = legacy_sha1(&[nonce, &legacy_sha1(&hash)].concat());
     hash.iter().zip(pad).map(|(byte, pad)| byte ^ pad).collect()
 }
 

@@ -7,10 +7,10 @@ use aws_lc_rs::hmac;
 use object_store::aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use writ_model::config::Database;
 use writ_model::credential::is_aws_region;
+use writ_model::crypto::Sha256;
 
 use super::store::{self, SecretLifetime, StoreAnswer, StoreError, StoredLogin, non_empty_env};
 

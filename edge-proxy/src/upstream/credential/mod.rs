@@ -14,11 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
 use writ_model::Secret;
 use writ_model::config::{CredentialRef, Database};
 use writ_model::credential::CloudCredential;
+use writ_model::crypto::hmac_sha256;
 
 pub use self::allow_list::{CredentialAllowList, HostPatternError};
 use self::store::{SecretCache, StoredLogin};
@@ -331,14 +330,12 @@ pub(crate) async fn read_password(
 }
 
 /// Returns the password for `purpose`. It reveals nothing about `secret` or about other passwords.
-fn derive_password(secret: &Secret<String>, purpose: &str) -> Result<String, ConnectError> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(secret.expose().as_bytes())
-        .map_err(|error| ConnectError::Protocol(error.to_string()))?;
-    mac.update(b"writ role password 1\0");
-    mac.update(purpose.as_bytes());
+fn derive_password(secret: &Secret<String>, purpose: &str) -> String {
+    let message = [b"writ role password 1\0", purpose.as_bytes()];
+    let mac = hmac_sha256(secret.expose().as_bytes(), &message);
 
     // A server's password policy can demand a character of each class.
-    Ok(format!("{}-Aa1", hex::encode(mac.finalize().into_bytes())))
+    format!("{}-Aa1", hex::encode(mac))
 }
 
 /// Returns the target's login.
@@ -358,7 +355,7 @@ async fn read_stored_credential(
                     reason: format!("has fewer than {secret_bytes_min} characters"),
                 });
             }
-            Ok(StoredLogin::new(None, &derive_password(&secret, purpose)?))
+            Ok(StoredLogin::new(None, &derive_password(&secret, purpose)))
         }
         PasswordSource::Given(password) => Ok(StoredLogin::new(None, password.expose())),
     }

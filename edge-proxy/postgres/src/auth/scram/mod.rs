@@ -6,10 +6,12 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use writ_enforcement::DiagnosticMessage;
-use writ_enforcement::login::passwords::{ScramVerifier, constant_time_eq};
+use writ_enforcement::login::passwords::ScramVerifier;
+use writ_model::crypto::constant_time_eq;
 use writ_model::password::{ITERATIONS, KEY_BYTES, SALT_BYTES};
 use writ_model::sqlstate::{self, SqlState};
 
+pub mod client;
 #[cfg(test)]
 mod tests;
 

@@ -2,8 +2,10 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::authentication::md5_hash;
-use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
+use writ_edge_postgres::auth::scram::client::{ClientBinding, ExpectServerFirst};
+use writ_edge_postgres::auth::scram::{SCRAM, SCRAM_PLUS};
 use writ_model::config::{Database, UpstreamTls};
+use writ_model::crypto::is_fips_mode;
 
 use super::error::parse_server_error;
 use super::error::protocol_error;
@@ -13,9 +15,6 @@ use crate::upstream::{
     ConnectError, ConnectTarget, ServerError, UpstreamStream, UsedCredentials, format_host_port,
     tls,
 };
-
-const SCRAM: &str = "SCRAM-SHA-256";
-const SCRAM_PLUS: &str = "SCRAM-SHA-256-PLUS";
 
 /// The request in an Authentication message.
 enum ServerAuthRequest {
@@ -47,6 +46,10 @@ pub(super) async fn authenticate(
             }
             let password = used.password(target).await?;
             send_auth_response(upstream, &[password.expose().as_bytes(), b"\0"]).await?;
+        }
+        ServerAuthRequest::Md5(_) if is_fips_mode() => {
+            let reason = "the server requests an MD5 password, which a FIPS build refuses; set password_encryption to scram-sha-256 on the server and reset the role's password";
+            return Err(auth_refused_error(database, reason.to_owned()));
         }
         ServerAuthRequest::Md5(salt) => {
             let password = used.password(target).await?;
@@ -85,8 +88,8 @@ async fn authenticate_scram(
 
     // Send the client-first message.
     let password = used.password(target).await?;
-    let mut scram = ScramSha256::new(password.expose().as_bytes(), binding);
-    let client_first = scram.message().to_vec();
+    let scram = ExpectServerFirst::new(binding, writ_node::random::bytes());
+    let client_first = scram.client_first().into_bytes();
     let length = u32::try_from(client_first.len()).unwrap_or(u32::MAX).to_be_bytes();
     send_auth_response(upstream, &[mechanism.as_bytes(), b"\0", &length, &client_first]).await?;
 
@@ -94,15 +97,14 @@ async fn authenticate_scram(
     let ServerAuthRequest::SaslContinue(data) = read_auth_request(upstream, database).await? else {
         return Err(unexpected_message_error(b'R'));
     };
-    scram.update(&data).map_err(unproven_server_error)?;
-    let proof = scram.message().to_vec();
-    send_auth_response(upstream, &[&proof]).await?;
+    let (scram, proof) = scram.answer(&data, password.expose()).map_err(unproven_server_error)?;
+    send_auth_response(upstream, &[proof.as_bytes()]).await?;
 
     // The server must sign the exchange before AuthenticationOk, to prove that it has the password.
     let ServerAuthRequest::SaslFinal(data) = read_auth_request(upstream, database).await? else {
         return Err(unexpected_message_error(b'R'));
     };
-    scram.finish(&data).map_err(unproven_server_error)?;
+    scram.verify(&data).map_err(unproven_server_error)?;
 
     match read_auth_request(upstream, database).await? {
         ServerAuthRequest::Nothing => Ok(()),
@@ -115,7 +117,7 @@ fn choose_scram_mechanism(
     stream: &UpstreamStream,
     database: &Database,
     mechanisms: &[String],
-) -> Result<(&'static str, ChannelBinding), ConnectError> {
+) -> Result<(&'static str, ClientBinding), ConnectError> {
     let offers = |name: &str| mechanisms.iter().any(|mechanism| mechanism == name);
     let certificate_hash = match stream {
         UpstreamStream::Tls(stream) => tls::server_channel_binding(stream),
@@ -125,11 +127,9 @@ fn choose_scram_mechanism(
     // Bind the exchange to the server's certificate if both sides can. Otherwise, tell the server
     // whether binding was possible, so that it can detect a downgrade.
     let (mechanism, binding) = match certificate_hash {
-        Some(hash) if offers(SCRAM_PLUS) => {
-            (SCRAM_PLUS, ChannelBinding::tls_server_end_point(hash))
-        }
-        Some(_) => (SCRAM, ChannelBinding::unrequested()),
-        None => (SCRAM, ChannelBinding::unsupported()),
+        Some(hash) if offers(SCRAM_PLUS) => (SCRAM_PLUS, ClientBinding::EndPoint(hash)),
+        Some(_) => (SCRAM, ClientBinding::NotOffered),
+        None => (SCRAM, ClientBinding::Impossible),
     };
 
     if !offers(mechanism) {

@@ -78,7 +78,7 @@ impl Edge {
             mock_salts: Some(Secret::new([7; KEY_BYTES])),
             ..EdgeConfig::default()
         };
-        let random: RandomSource = Arc::new(|bytes: &mut [u8]| rand::fill(bytes));
+        let random: RandomSource = Arc::new(writ_node::random::fill);
         Self {
             authenticator: Authenticator::new(
                 Arc::new(|| NOW),

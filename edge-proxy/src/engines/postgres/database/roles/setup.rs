@@ -121,9 +121,10 @@ impl<'a> RoleSetup<'a> {
 
         let password = read_password(login.target()).await.map_err(RoleSetupError::failed)?;
         let text = match form {
-            PasswordForm::Verifier => {
-                postgres_protocol::password::scram_sha_256(password.expose().as_bytes())
-            }
+            PasswordForm::Verifier => writ_edge_postgres::auth::scram::client::postgres_verifier(
+                password.expose(),
+                writ_node::random::bytes(),
+            ),
             PasswordForm::Plain => password.expose().clone(),
         };
         let literal = postgres_protocol::escape::escape_literal(&text);

@@ -1,0 +1,3 @@
+//! Creates a node's secrets.
+
+pub mod random;
