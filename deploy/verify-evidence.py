@@ -47,11 +47,17 @@ def signed_by(key, message, signature):
     r, a = point(signature[:32]), point(key)
     return len(signature) == 64 and s < ORDER and r and a and times(s, point(BASE)) == add(r, times(challenge % ORDER, a))
 
-def cosigners(policy, note, last, lake_key):
+def signer(keys, its):
+    """Returns the key in the text of a checkpoint.pub that has signed a checkpoint. A retired key, KEY:RECORDS, signs no later records."""
+    usable = [bytes.fromhex(key) for key, _, records in (word.partition(":") for word in keys.split()) if not records or its["size"] <= int(records)]
+    return next((key for key in usable if sha256(key)[:8].hex() == its["key"] and signed_by(key, its["signed"], its["signature"])), None)
+
+def cosigners(policy, note, last, signers):
     """Returns the witnesses that cosigned the last checkpoint, if they are a quorum. The formats are C2SP's tlog-policy and tlog-cosignature."""
     rules, (body, _, signatures) = [line.split() for line in policy.splitlines()], note.partition("\n\n")
     of, key_in = lambda kind: [rule[1:] for rule in rules if rule[:1] == [kind]], lambda vkey: base64.b64decode(vkey.split("+", 2)[2])[1:]
-    due = [f"{key.split('+')[0]}\n{last['size']}\n{base64.b64encode(last['root']).decode()}" for key, *_ in of("log") if key_in(key) == lake_key]
+    due = [f"{key.split('+')[0]}\n{last['size']}\n{base64.b64encode(last['root']).decode()}" for key, *_ in of("log") if key_in(key) in signers]
+    due = due if signers <= {key_in(key) for key, *_ in of("log")} else []
     signed = [base64.b64decode(line.split()[2])[4:] for line in signatures.splitlines() if body in due]
     message = lambda signature: f"cosignature/v1\ntime {int.from_bytes(signature[:8], 'big')}\n{body}\n".encode()
     witnesses = {key_in(key): name for name, key, *_ in of("witness") if any(signed_by(key_in(key), message(it), it[8:]) for it in signed)}
@@ -305,6 +311,8 @@ def confirm(options, last, trusted, witnesses):
     whose = "is the one that you provided" if options.key or witnesses else "came from the pack; use --key FILE to check against a key that you trust"
     whose = whose if trusted else "is not in the pack, so signatures were NOT checked. Use --key FILE"
     print("Verified {size} records against checkpoint {number} of {lake} (key {key}).".format(**last), f"The key {whose}.")
+    if trusted and signer(trusted, last) != bytes.fromhex(trusted.split()[0]):
+        print("That key has since been retired. If it was stolen, trust this pack only with an anchor or with witnesses.")
     print(f"Cosigned by {', '.join(witnesses)}." if witnesses else "No witness was checked; use --witness-policy FILE if the lake has witnesses.")
     print(*(line for line, in database.execute("SELECT * FROM summary")), sep="\n")
     if options.seed is not None:
@@ -333,11 +341,11 @@ def check(directory, options):
     prepare(sql, tables, manifest["setup"], last)
     for place, its in (("first", first), ("last", last))[not first:]:
         insert("checkpoints", place, its["lake"], its["number"], its["size"], its["root"].hex(), its["key"], its["at"], json.dumps(its["heads"]))
-        keys = map(bytes.fromhex, {trusted, manifest["key"]} - {None})
-        if not all(signed_by(key, its["signed"], its["signature"]) and sha256(key)[:8].hex() == its["key"] for key in keys):
+        if not all(signer(keys, its) for keys in {trusted, manifest["key"]} - {None}):
             wrong("manifest.json", f"checkpoint {its['number']} is not signed with this key; it names key {its['key']}")
     note, policy = bytes.fromhex(manifest.get("cosigned", "")).decode(), options.witness_policy
-    if (witnesses := policy and cosigners(policy.read_text(), note, last, bytes.fromhex(manifest["key"] or ""))) == []:
+    signers = {signer(manifest["key"] or "", its) for its in (first, last) if its}
+    if (witnesses := policy and cosigners(policy.read_text(), note, last, signers)) == []:
         wrong("manifest.json", "no quorum of your witnesses has cosigned the pack's last checkpoint, or your policy has no `log` line with its key")
     try:
         read_records(directory, manifest["setup"], first, last, anchors)
@@ -362,8 +370,8 @@ if __name__ == "__main__":
     parser.add_argument("--seed", help="draw a sample of statements with this seed")
     parser.add_argument("--size", type=int, default=25)
     options = parser.parse_args()
-    if options.key and not (options.key.is_file() and re.fullmatch(rb"\s*[0-9a-fA-F]{64}\s*", options.key.read_bytes())):
-        parser.error(f"{options.key} is not a checkpoint key: expected one line of 64 hexadecimal digits")
+    if options.key and not (options.key.is_file() and re.fullmatch(rb"\s*[0-9a-fA-F]{64}(\s+[0-9a-fA-F]{64}:\d+)*\s*", options.key.read_bytes())):
+        parser.error(f"{options.key} is not a checkpoint key: expected one line of 64 hexadecimal digits, and then the retired keys")
     for line in (" ".join(line.split()) for line in options.anchor):
         if f"{line[:-15]} check={sha256(line[:-15].encode()).hex()[:8]}" != line:
             parser.error("anchor checksum does not match; check for a copying error")

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use writ_audit::PublicKey;
+use writ_audit::CheckpointKeys;
 use writ_lake_pg_server::recorder::{LakeRecorder, OwnChainEndFile};
 use writ_lake_pg_server::sql_host::{SessionConnector, SessionSupervisors, SqlHost};
 use writ_lake_pg_server::{PgPorts, PortUsage, listen};
@@ -51,6 +51,8 @@ pub struct LakeConfig {
     pub name: String,
     /// Holds the tables, the keys and the certificate.
     pub data_dir: PathBuf,
+    /// The access to the key files in that directory.
+    pub key_files: writ_node::KeyFiles,
     /// The bucket that stores the lake. With `None`, the lake is stored only in the data directory.
     pub bucket: Option<Arc<Bucket>>,
     /// The listen address for ingest (gRPC, mTLS).
@@ -96,7 +98,7 @@ pub struct RunningLake {
     lake: Option<Lake>,
     chain_end_file: Arc<OwnChainEndFile>,
     usage: Arc<PortUsage>,
-    public_key: PublicKey,
+    public_key: CheckpointKeys,
     follower: FollowerHandle,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -169,7 +171,7 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
 
     // Workers are other machines that help with large queries. They read the lake's bucket, so
     // without a bucket (a mirror) the registry gets no key and accepts none.
-    let key_for_workers = lake.mirror().map(|_| lake.public_key());
+    let key_for_workers = lake.mirror().map(|_| lake.public_key().clone());
     let workers =
         WorkerRegistry::new(key_for_workers, follower.config.clone(), config.worker_share_bytes);
 
@@ -177,7 +179,7 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
         ingest_address: bound_address(&ingest_listener, "ingest_listen")?,
         sql_address: bound_address(&sql_listener, "sql_listen")?,
         metrics_address: metrics_listener.as_ref().and_then(|listener| listener.local_addr().ok()),
-        public_key: lake.public_key(),
+        public_key: lake.public_key().clone(),
         lake: Some(lake),
         chain_end_file,
         usage: Arc::default(),
@@ -208,6 +210,7 @@ pub(crate) fn node_config(config: &LakeConfig) -> NodeConfig {
         ca_file: config.ca_file.clone(),
         join_token: config.join_token.clone(),
         data_dir: config.data_dir.clone(),
+        key_files: config.key_files.clone(),
     }
 }
 
@@ -224,6 +227,7 @@ impl LakeConfig {
         StorageConfig {
             name: self.name.clone(),
             derive_delay: self.derive_delay,
+            key_files: self.key_files.clone(),
             bucket,
             intervals,
             retention,
@@ -414,8 +418,8 @@ impl RunningLake {
 
     /// The key that verifies this lake's checkpoints.
     #[must_use]
-    pub fn public_key(&self) -> PublicKey {
-        self.public_key
+    pub fn public_key(&self) -> &CheckpointKeys {
+        &self.public_key
     }
 
     /// Returns the current status, for metrics and health checks.

@@ -206,7 +206,7 @@ impl Eraser {
     /// records. These exist only in the derived tables.
     fn scan_initial_open_records(&mut self) -> Result<(), StoreError> {
         let LockedStorage { directory, key, .. } = &self.storage;
-        let open_batches = derived::initial_open_records(directory, key.public_key())?;
+        let open_batches = derived::initial_open_records(directory, key.public_keys())?;
         for batch in open_batches {
             for row in decode_rows(&batch) {
                 let StoredRecordRow { bytes, record, .. } = row?;
@@ -310,7 +310,7 @@ impl Eraser {
         let Some(mirror) = mirror else { return Ok(()) };
         let current_files = table.visible_files().map(|listed| listed.file.clone()).collect();
         let state =
-            LakeState::new(directory, key.public_key(), current_files, position, None, checkpoint);
+            LakeState::new(directory, key.public_keys(), current_files, position, None, checkpoint);
         mirror.sync_bucket(&state)
     }
 }

@@ -92,7 +92,8 @@ impl BucketCopy {
     /// Copies the bucket unless this lake is the writer. Returns true if it is.
     fn copy_unless_writer(&self) -> Result<bool, StoreError> {
         let started = Instant::now();
-        match self.bucket.current_term(self.key.public_key())? {
+        self.bucket.check_key_is_current(self.key.public_keys())?;
+        match self.bucket.current_term(self.key.public_keys())? {
             Some(term) if term.lake == self.name => return Ok(true),
             Some(_) => {}
             None => {

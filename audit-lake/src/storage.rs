@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use writ_audit::{Checkpoint, PublicKey, SigningKey};
+use writ_audit::{Checkpoint, CheckpointKeys, SigningKey};
 use writ_lake_query::lake_error::LakeError;
 use writ_lake_query::sql::SqlEngine;
 use writ_lake_store::bucket::{
@@ -29,8 +29,8 @@ use writ_lake_store::retention::retention_clock::{RetentionClock, Uptime};
 use writ_lake_store::retention::{RetentionConfig, RetentionScheduler};
 use writ_lake_store::witnessing::{CheckpointSubmitter, WitnessConfig};
 use writ_lake_store::{checkpoints, derived};
-use writ_node::Clock;
 use writ_node::atomic_file::{self, FileAccess};
+use writ_node::{Clock, KeyFiles};
 
 use crate::legal_hold;
 
@@ -51,6 +51,8 @@ pub struct StorageConfig {
     pub bucket: Option<Arc<Bucket>>,
     /// The checkpoint key file. It is created if it is missing.
     pub key_file: PathBuf,
+    /// The access to that file.
+    pub key_files: KeyFiles,
     /// The commit and checkpoint intervals.
     pub intervals: CommitIntervals,
     /// The time for which files replaced by a merge are kept. It must exceed the longest statement,
@@ -83,6 +85,7 @@ impl StorageConfig {
             directory,
             bucket: None,
             key_file,
+            key_files: KeyFiles::PLAIN,
             intervals,
             replaced_file_ttl,
             derives_tables: true,
@@ -189,6 +192,23 @@ impl LockedStorage {
     }
 }
 
+/// Replaces the checkpoint key of a stopped lake that is the writer, and returns the public keys (ADR 36).
+pub async fn rotate_checkpoint_key(config: &StorageConfig) -> Result<CheckpointKeys, LakeError> {
+    // Opening a lake would otherwise create one.
+    checkpoints::keys::load(&config.key_file, &config.key_files)?;
+    let storage = LockedStorage::open(config).await?;
+
+    // The rotation takes effect with this one write. After a crash, the next start updates the bucket.
+    let records = storage.opened.position.frontier.size();
+    let key = storage.key.successor(&writ_node::random::bytes(), records);
+    let key = key.map_err(|error| StoreError::State(error.to_string()))?;
+    checkpoints::keys::replace(&config.key_file, &key, &config.key_files)?;
+
+    let bucket = config.bucket.as_deref();
+    run_blocking(|| claim(bucket, &storage.directory, &config.key_file, &config.key_files))?;
+    Ok(key.public_keys().clone())
+}
+
 /// Locks the lake's directory and claims its bucket. Returns the directory's canonical path, the lock and the checkpoint key.
 pub(crate) fn lock_and_claim(
     config: &StorageConfig,
@@ -201,7 +221,9 @@ pub(crate) fn lock_and_claim(
     let directory = create_directories(&config.directory)?;
     let lock = lock_directory(&directory)?;
     writ_lake_store::layout::remove_temporary_files(&directory);
-    let key = run_blocking(|| claim(config.bucket.as_deref(), &directory, &config.key_file))?;
+    let key = run_blocking(|| {
+        claim(config.bucket.as_deref(), &directory, &config.key_file, &config.key_files)
+    })?;
     Ok((directory, lock, Arc::new(key)))
 }
 
@@ -229,7 +251,7 @@ fn attach_as_writer(
     // because it may lack acknowledged records. Even a writer can have missed a promotion.
     let has_used_bucket = !stored_term.is_empty();
     let bucket_term = if has_used_bucket {
-        bucket.current_term(key.public_key())?
+        bucket.current_term(key.public_keys())?
     } else {
         Some(bucket.current_or_first_term(&config.name, key)?)
     };
@@ -268,7 +290,7 @@ fn attach_as_writer(
     if mirror.was_directory_behind() {
         // The directory may be a copy from before an erasure, and its derived tables may still have
         // the erased text. We replace them with the bucket's, whatever records those cover.
-        replace_local_tables(bucket, directory, key.public_key(), u64::MAX)?;
+        replace_local_tables(bucket, directory, key.public_keys(), u64::MAX)?;
     }
 
     Ok(mirror)
@@ -280,7 +302,7 @@ pub struct Lake {
     ingest: IngestHandle,
     shared: Arc<LakeState>,
     engine: SqlEngine,
-    public_key: PublicKey,
+    public_key: CheckpointKeys,
     retention: RetentionConfig,
     writer: JoinHandle<Result<(), StoreError>>,
     background: BackgroundTasks,
@@ -298,11 +320,11 @@ impl Lake {
 
         // This state is shared by the writer, the SQL engine and the background tasks.
         let position = opened.position;
-        let public_key = key.public_key();
+        let public_key = key.public_keys().clone();
         let retired = opened.table.retirement().cloned();
         let state = LakeState::new(
             directory,
-            public_key,
+            &public_key,
             opened.files,
             position.clone(),
             retired,
@@ -395,8 +417,8 @@ impl Lake {
 
     /// The key that verifies this lake's checkpoints.
     #[must_use]
-    pub fn public_key(&self) -> PublicKey {
-        self.public_key
+    pub fn public_key(&self) -> &CheckpointKeys {
+        &self.public_key
     }
 
     /// Returns the effective retention rule, including earlier legal holds that were never lifted.

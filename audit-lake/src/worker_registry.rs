@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
-use writ_audit::PublicKey;
+use writ_audit::CheckpointKeys;
 use writ_lake_query::workers::{WorkerPoolConfig, enrolled_key_digests, worker_url};
 use writ_model::config::EdgeConfig;
 use writ_node::peer::PeerRole;
@@ -22,7 +22,7 @@ pub(crate) const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(20);
 /// The workers of one lake.
 pub(crate) struct WorkerRegistry {
     /// The lake's checkpoint key, or `None` if it has no bucket for workers to read.
-    bucket_key: Option<PublicKey>,
+    bucket_key: Option<CheckpointKeys>,
     config: watch::Receiver<Arc<EdgeConfig>>,
     /// The address of each worker and the time of its last announcement, by name.
     workers: Mutex<BTreeMap<String, (String, Instant)>>,
@@ -43,7 +43,7 @@ pub(crate) fn require_enrolled_lake<T>(
 
 impl WorkerRegistry {
     pub(crate) fn new(
-        bucket_key: Option<PublicKey>,
+        bucket_key: Option<CheckpointKeys>,
         config: watch::Receiver<Arc<EdgeConfig>>,
         share_bytes: usize,
     ) -> Arc<Self> {
@@ -86,12 +86,12 @@ impl WorkerRegistryService for WorkerRegistry {
         let v1::WorkerAnnouncement { address, checkpoint_key } = request.into_inner();
 
         // The worker must read this lake's bucket. The checkpoint key identifies a bucket's lake.
-        let lake_key = self.bucket_key.ok_or_else(|| {
+        let lake_key = self.bucket_key.as_ref().ok_or_else(|| {
             Status::failed_precondition("the lake has no `bucket`, and workers read only a bucket")
         })?;
         if checkpoint_key != lake_key.to_string() {
             return Err(Status::failed_precondition(
-                "the worker's `bucket` belongs to another lake; use the value in lake.toml",
+                "the worker's `bucket` belongs to another lake; use the value in lake.toml, or restart the worker if the checkpoint key was rotated",
             ));
         }
 

@@ -171,8 +171,12 @@ async fn start_services(
     // Load this node's log, keys and identity from the data directory.
     let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
     let keys_dir = config.data_dir.join("keys");
-    let keys =
-        Arc::new(ControlPlaneKeys::load_or_generate(&keys_dir, (ports.clock)(), &ports.random)?);
+    let keys = Arc::new(ControlPlaneKeys::load_or_generate(
+        &keys_dir,
+        (ports.clock)(),
+        &ports.random,
+        &ports.key_files,
+    )?);
     let ids = IdGenerator { random: Arc::clone(&ports.random) };
     let identity = MemberIdentity::load_or_create(&config.data_dir, &store, config.node_id, &ids)?;
     let connector = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity };
@@ -589,6 +593,8 @@ impl AppComponents {
         let leader = Arc::clone(&self.leader);
         self.spawn(log_clock_set_backs(Arc::clone(&leader)));
         self.spawn(announce_expiring_logins(Arc::clone(&leader)));
+        let fleet = Arc::clone(&self.fleet);
+        self.spawn(crate::fleet::crypto_modules::log_changes(Arc::clone(&leader), fleet));
         self.spawn(expire_when_due(leader));
 
         // Stop the node as soon as Raft reports a fatal error.

@@ -104,6 +104,8 @@ async fn create_cluster(
         token_key: keys.current_key_set().current.token.token_key(),
     };
     leader.submit(ActorName::System, command).await?;
+    crate::fleet::crypto_modules::submit(leader, [writ_model::crypto::module_description()].into())
+        .await?;
 
     if let Some(command) = add_provider {
         leader.submit(ActorName::System, command.into()).await?;

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use writ_model::Timestamp;
 use writ_model::config::PolicyFile;
-use writ_node::Clock;
+use writ_node::{Clock, KeyFiles};
 use writ_policy::PolicyError;
 
 use crate::console::ConsoleFactory;
@@ -24,6 +24,8 @@ pub struct ControlPlanePorts {
     pub check_policies: PolicyPort,
     /// C3: always [`Durability::Synced`], except in tests of data loss.
     pub durability: Durability,
+    /// The access to the key files. By default, they are plain.
+    pub key_files: KeyFiles,
     /// Builds the console. The default has no pages.
     pub console: ConsoleFactory,
 }
@@ -52,6 +54,7 @@ impl ControlPlanePorts {
             random: Arc::new(writ_node::random::fill),
             check_policies: Arc::new(check_policies),
             durability: Durability::Synced,
+            key_files: KeyFiles::PLAIN,
             console: Arc::new(|_| axum::Router::new()),
         }
     }

@@ -1,12 +1,11 @@
 //! The HMAC key for hash masks. It is read from a file or generated once.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use writ_model::Secret;
 use writ_model::crypto::hmac_sha256;
-use writ_node::atomic_file::{self, FileAccess, PendingFile};
+use writ_node::KeyFiles;
 
 /// Minimum length of the secret, in bytes.
 const SECRET_BYTES_MIN: usize = 32;
@@ -52,13 +51,14 @@ impl MaskKey {
         file: Option<&Path>,
         data_dir: &Path,
         random: &(dyn Fn(&mut [u8]) + Send + Sync),
+        files: &KeyFiles,
     ) -> Result<Self, MaskKeyError> {
         let own = data_dir.join(DEFAULT_KEY_FILE);
         let path = file.unwrap_or(&own);
         let failed = |source| MaskKeyError::File { path: path.to_owned(), source };
-        let secret = match fs::read(path) {
+        let secret = match files.read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && file.is_none() => {
-                create_key_file(path, random).map_err(failed)?
+                create_key_file(path, random, files).map_err(failed)?
             }
             read => read.map_err(failed)?,
         };
@@ -80,16 +80,15 @@ impl MaskKey {
     }
 }
 
-fn create_key_file(path: &Path, random: &(dyn Fn(&mut [u8]) + Send + Sync)) -> io::Result<Vec<u8>> {
+fn create_key_file(
+    path: &Path,
+    random: &(dyn Fn(&mut [u8]) + Send + Sync),
+    files: &KeyFiles,
+) -> io::Result<Vec<u8>> {
     let mut bytes = [0; SECRET_BYTES_MIN];
     random(&mut bytes);
     let text = hex(&bytes);
-    PendingFile::with_contents(
-        atomic_file::directory_of(path),
-        text.as_bytes(),
-        FileAccess::Private,
-    )?
-    .persist_if_absent(path)?;
+    files.create(path, text.as_bytes())?;
     Ok(text.into_bytes())
 }
 
@@ -99,6 +98,8 @@ fn hex(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::engines::postgres::accept::mask_settings::mask_parameters;
 
@@ -111,7 +112,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("key");
         fs::write(&path, "0123456789abcdef0123456789abcdef\n").expect("a file");
-        let key = MaskKey::open(Some(&path), dir.path(), &random).expect("a key");
+        let key = MaskKey::open(Some(&path), dir.path(), &random, &KeyFiles::PLAIN).expect("a key");
         let block = |pad: u8| {
             let key = hmac_sha256(b"0123456789abcdef0123456789abcdef", &[KEY_DERIVATION_LABEL]);
             let padded = (0..64).map(|at| key.get(at).copied().unwrap_or(0) ^ pad);
@@ -130,10 +131,10 @@ mod tests {
     fn default_key_file_is_created_once_with_mode_0600() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory");
-        let key = MaskKey::open(None, dir.path(), &random).expect("a key");
+        let key = MaskKey::open(None, dir.path(), &random, &KeyFiles::PLAIN).expect("a key");
         let one: Vec<_> = mask_parameters(&key, false).collect();
         let other = |bytes: &mut [u8]| bytes.fill(8);
-        let key = MaskKey::open(None, dir.path(), &other).expect("a key");
+        let key = MaskKey::open(None, dir.path(), &other, &KeyFiles::PLAIN).expect("a key");
         let two: Vec<_> = mask_parameters(&key, false).collect();
         assert_eq!(one, two);
         let mode =
@@ -145,10 +146,12 @@ mod tests {
     fn configured_key_file_must_exist_and_have_32_bytes() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("key");
-        let error = MaskKey::open(Some(&path), dir.path(), &random).expect_err("no file");
+        let error =
+            MaskKey::open(Some(&path), dir.path(), &random, &KeyFiles::PLAIN).expect_err("no file");
         assert!(error.to_string().contains("mask_key_file"), "{error}");
         fs::write(&path, "short").expect("a file");
-        let error = MaskKey::open(Some(&path), dir.path(), &random).expect_err("a short file");
+        let error = MaskKey::open(Some(&path), dir.path(), &random, &KeyFiles::PLAIN)
+            .expect_err("a short file");
         assert!(error.to_string().contains("less than 32 bytes"), "{error}");
     }
 }

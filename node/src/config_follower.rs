@@ -227,7 +227,7 @@ impl ConfigFollower {
         }
 
         // The saved configuration is verified like one from the control plane.
-        let Some(bytes) = files::read(&self.last_known_good)? else { return Ok(()) };
+        let Some(bytes) = self.node.read_key_file(&self.last_known_good)? else { return Ok(()) };
         let loaded = match v1::Snapshot::decode(bytes.as_slice()) {
             Ok(snapshot) => {
                 let issued_at = snapshot_issue_time(&snapshot);
@@ -382,6 +382,7 @@ impl ConfigFollower {
         // The first message tells the control plane which epoch this node has.
         let hello = v1::EdgeHello {
             software_version: env!("CARGO_PKG_VERSION").to_owned(),
+            crypto_module: writ_model::crypto::module_description(),
             epoch: self.store.epoch().0,
             signed_epoch: self.store.signed_epoch().cloned(),
             can_upload_config: self.store.size_bytes() <= SENT_CONFIG_BYTES_MAX,
@@ -609,7 +610,8 @@ impl ConfigFollower {
     ) -> Result<(), String> {
         let Some(epoch) = self.unsaved_epoch else { return Ok(()) };
         if let Some(snapshot) = self.store.to_snapshot()
-            && let Err(error) = files::write(&self.last_known_good, &snapshot.encode_to_vec())
+            && let Err(error) =
+                self.node.write_key_file(&self.last_known_good, &snapshot.encode_to_vec())
         {
             tracing::warn!(epoch, %error, "the configuration is in effect but could not be saved; a restart would load an older one");
             return Ok(());

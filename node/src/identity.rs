@@ -114,8 +114,9 @@ impl NodeIdentity {
     }
 
     /// Loads the stored identity and its join token digest.
-    fn load(path: &Path) -> Result<Option<(Self, Vec<u8>)>, NodeError> {
-        let Some(bytes) = files::read(path)? else { return Ok(None) };
+    fn load(config: &NodeConfig) -> Result<Option<(Self, Vec<u8>)>, NodeError> {
+        let path = identity_path(config);
+        let Some(bytes) = config.read_key_file(&path)? else { return Ok(None) };
         let damaged = |e: prost::DecodeError| {
             NodeError::Certificate(format!("{} is damaged: {e}", path.display()))
         };
@@ -135,7 +136,7 @@ impl NodeIdentity {
         let mut bytes = certificate.encode_length_delimited_to_vec();
         bytes.extend(key_pem.encode_length_delimited_to_vec());
         bytes.extend(join_token_digest(config).encode_length_delimited_to_vec());
-        files::write(&identity_path(config), &bytes)?;
+        config.write_key_file(&identity_path(config), &bytes)?;
         Ok(Self::new(certificate, key_pem))
     }
 
@@ -256,7 +257,7 @@ fn error_from_status(config: &NodeConfig, status: &tonic::Status) -> NodeError {
 /// If the configured join token has changed, the node enrolls again, because an operator only
 /// supplies a new token when the node needs one.
 pub async fn enroll_or_load(config: &NodeConfig) -> Result<NodeIdentity, NodeError> {
-    let Some((identity, token_then)) = NodeIdentity::load(&identity_path(config))? else {
+    let Some((identity, token_then)) = NodeIdentity::load(config)? else {
         let key = KeyPair::generate().map_err(|e| NodeError::Certificate(e.to_string()))?;
         return enroll(config, &key).await;
     };

@@ -31,7 +31,7 @@ pub mod token;
 pub mod unauthenticated;
 pub mod usage;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use backoff::Backoff;
@@ -43,6 +43,7 @@ pub use files::{read as read_file, remove as remove_file, write as write_file};
 pub use identity::{NodeIdentity, enroll_or_load, is_enrolled};
 pub use last_contact::LastContact;
 pub use removal::NodeRemoval;
+pub use secrets::key_files::KeyFiles;
 pub use secrets::random;
 use writ_model::{EnvironmentName, Timestamp};
 use writ_proto::v1;
@@ -91,6 +92,21 @@ pub struct NodeConfig {
     pub join_token: Option<String>,
     /// The directory for the certificate, key and last known good configuration.
     pub data_dir: PathBuf,
+    /// The access to the key files in that directory.
+    pub key_files: KeyFiles,
+}
+
+impl NodeConfig {
+    /// Reads a file that holds a key. Returns `None` if it does not exist.
+    fn read_key_file(&self, path: &Path) -> Result<Option<Vec<u8>>, NodeError> {
+        let contents = self.key_files.read_if_exists(path);
+        contents.map_err(|source| NodeError::File { path: path.to_owned(), source })
+    }
+
+    fn write_key_file(&self, path: &Path, bytes: &[u8]) -> Result<(), NodeError> {
+        let written = self.key_files.write(path, bytes);
+        written.map_err(|source| NodeError::File { path: path.to_owned(), source })
+    }
 }
 
 /// The reason that a node cannot start or follow its configuration.

@@ -13,7 +13,7 @@ from testkit import tools
 from testkit.dev import until
 from testkit.paths import VERIFY_EVIDENCE
 
-from .witnesses import FaultyWitness, Witness, use_witnesses, verify, wait_until_cosigned
+from .witnesses import ORIGIN, FaultyWitness, Witness, use_witnesses, verify, wait_until_cosigned
 
 
 @pytest.fixture
@@ -162,3 +162,42 @@ def test_an_auditor_verifies_with_only_a_login(dev):
     assert "not among the trusted keys" in verify_remotely(dev, "--key", dev.work / "other.pub")["findings"][-1]
     with pytest.raises(AssertionError, match="verification needs all records"):
         verify_remotely(dev, who="DEVELOPER")
+
+
+def test_after_a_key_rotation_old_checkpoints_verify_and_the_old_key_signs_nothing_new(dev):
+    dev.start("--separate")
+    witness, lake, config = Witness(dev, "north", dev.spare_port(0)), dev.dir / "lake", ("--config", dev.dir / "lake.toml")
+    until("the first checkpoint", lambda: dev.psql_lake("SELECT 1 FROM checkpoints LIMIT 1"), interval=0.5)
+    policy = use_witnesses(dev, [witness], 1)
+    wait_until_cosigned(dev)
+    export(dev, "before")
+    assert dev.writ("lake", "key", "rotate", *config, check=False).returncode, "the lake must be stopped"
+
+    dev.kill("LAKE", signal.SIGTERM)
+    shutil.copytree(lake, dev.work / "stolen")
+    old_keys, keys = dev.work / "stolen/keys/checkpoint.pub", lake / "keys/checkpoint.pub"
+    dev.writ("lake", "key", "rotate", *config)
+    log = dev.writ("lake", "log-key", ORIGIN, "--key", keys).stdout
+    witness.control("add-key", "-origin", ORIGIN, "-key", log.split()[1])
+    policy.write_text(log + policy.read_text())
+    dev.bring_back("lake")
+    wait_until_cosigned(dev)
+    export(dev, "after")
+
+    for options in ("--key", keys), ("--witness-policy", policy):
+        assert verify(dev, lake, *options)["intact"] and verify_remotely(dev, *options)["intact"]
+    for pack in "before", "after":
+        assert verify_pack(dev, pack, "--witness-policy", policy, "--key", keys)
+    assert "since been retired" in dev.writ("evidence", "verify", dev.work / "before", "--key", keys).stdout
+    assert not verify_pack(dev, "after", "--witness-policy", policy, "--key", old_keys)
+    assert "no records from after the last key rotation" in verify(dev, dev.work / "stolen", "--key", keys)["findings"][0]
+
+    # A thief continues the lake with the old key.
+    dev.kill("LAKE", signal.SIGTERM)
+    shutil.move(keys, dev.work / "trusted.pub")
+    shutil.rmtree(lake)
+    shutil.move(dev.work / "stolen", lake)
+    del dev.env["WRIT_LAKE_WITNESS_POLICY"]
+    dev.bring_back("lake")
+    until("a forged checkpoint", lambda: "was retired before these records" in str(verify(dev, lake, "--key", dev.work / "trusted.pub")["findings"]), interval=0.5)
+    assert verify(dev, lake)["intact"], "the control: the old key alone accepts it"

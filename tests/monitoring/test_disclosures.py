@@ -324,6 +324,22 @@ def test_a_service_and_a_tag_are_indexed_on_request(dev):
     assert all("service:crm" in [it["principal"] for it in disclosed(dev, value)[0]] for value in values)
 
 
+def test_a_key_rotation_changes_the_digests_and_earlier_disclosures_are_still_found(new_dev):
+    dev = new_dev().start()
+    sql = "SELECT email AS {} FROM customers WHERE id = 41"
+    value = dev.direct(sql.format("email"))
+
+    def read(alias):
+        dev.psql("ADMIN", sql.format(alias))
+        wait_for_lake(dev)
+        return {it["digests"] for it in dev.lake("SELECT digests FROM disclosures WHERE digests IS NOT NULL")}
+
+    assert len(read("first") | read("again")) == 1, "the control"
+    dev.writ("cluster", "rotate-keys", token="ADMIN")
+    assert len(read("rotated")) == 2
+    assert len(disclosed(dev, value)[0]) == 3
+
+
 def test_only_auditors_search_and_each_search_is_recorded_without_its_value(dev):
     value = email(dev, 10)
     for who in ("DEVELOPER", "ADMIN", "DBA1", "AGENT"):

@@ -2,7 +2,7 @@
 
 from testkit.paths import ROOT
 
-from . import test_admin_guides, test_guides, test_standby_guide
+from . import test_admin_guides, test_guides, test_key_wrapping, test_standby_guide
 
 RUN_BY_TEST_INSTALL = "guides/install"
 NOT_RUN = {
@@ -24,6 +24,6 @@ NOT_RUN = {
 
 def test_every_guide_is_run_on_an_installation_or_listed_with_a_reason():
     pages = [str(path.relative_to(ROOT / "docs").with_suffix("")) for path in (ROOT / "docs/guides").rglob("*.md")]
-    listed = [RUN_BY_TEST_INSTALL, *test_guides.PAGES, *test_admin_guides.PAGES, test_standby_guide.PAGE, *NOT_RUN]
+    listed = [RUN_BY_TEST_INSTALL, *test_guides.PAGES, *test_admin_guides.PAGES, test_key_wrapping.PAGE, test_standby_guide.PAGE, *NOT_RUN]
     assert sorted(pages) == sorted(path for path in listed if path.startswith("guides/")), "list each page once, in PAGES or NOT_RUN"
     assert all(NOT_RUN.values())

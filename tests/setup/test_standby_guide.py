@@ -1,7 +1,6 @@
 """Adds a standby to an installation made by `writ init` and `writ join`, as its guide says. The S3 server is moto."""
 
 import json
-import shutil
 import tomllib
 
 from lake import buckets
@@ -10,8 +9,6 @@ from testkit.dev import until
 from .test_guides import Page, install, psql, shows
 
 PAGE = "guides/standby-lake"
-# The machines have no user `writ`, and each has its own root directory.
-WITHOUT_PACKAGE = {"-o writ -g writ ": "", "/var/lib": "$WRIT_ROOT/var/lib"}
 
 
 def recorded_times(machine, alias):
@@ -34,9 +31,8 @@ def test_a_standby_is_added_to_an_installation_and_promoted(site):
 
     page.run(west, "writ join", {"TOKEN": first.output("writ join-token lake"), "lake-west": "west"})
     site.add_second_administrator(first)
-    shutil.copy(east.home / "root/var/lib/writ/lake/keys/checkpoint.key", west.home)
-    page.run(west, "install -d", WITHOUT_PACKAGE)
-    page.run(west, "checkpoint.key", WITHOUT_PACKAGE)
+    export_key, import_key = (page.take(text, {"sudo -u writ ": ""})[0] for text in ("key export", "key import"))
+    west.output(import_key, east.output(export_key))
     west.set_options("lake", {"bucket": buckets.BUCKET})
     west.start(["writ", "lake"])
     until("the standby", lambda: "has caught up" in west.log_path("lake").read_text())
@@ -61,3 +57,19 @@ def test_a_standby_is_added_to_an_installation_and_promoted(site):
     # Witnesses know the promoted lake by the same key.
     log_key = Page("guides/witnesses").take("writ lake log-key")[0]
     assert east.output(log_key) == west.output(log_key) != ""
+
+    # After a rotation of the checkpoint key, a standby needs the new one.
+    old_key = east.output(export_key)
+    west.stop("lake")
+    west.output("writ lake key rotate")
+    west.restart("lake")
+    until("the standby to notice", lambda: "checkpoint key was rotated" in east.log_path("lake").read_text())
+    assert "a newer one" in west.run(import_key, old_key).stderr
+    east.output(import_key, west.output(export_key))
+    east.restart("lake")
+    dora.output(psql("SELECT 3 AS after_the_rotation"))
+    assert recorded_times(audrey, "after_the_rotation") == 1
+    east.output("writ lake promote")
+    assert [recorded_times(audrey, alias) for alias in ("after_the_rotation", "before_the_bucket")] == [1, 1]
+    shows(audrey, "writ audit verify", "is intact")
+    shows(east, f"writ audit verify {buckets.BUCKET}", "is intact")

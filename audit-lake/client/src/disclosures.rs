@@ -161,15 +161,10 @@ impl LakeReader {
         // A disclosure is certain if it lists one of the digests of its own environment.
         let mut environment_conditions = Vec::new();
         for (environment, environment_digests) in digests {
-            let mut digest_conditions = Vec::new();
-            for digest in environment_digests {
-                let pattern = quote_literal(&format!("%{digest}%"));
-                digest_conditions.push(format!("digests LIKE {pattern}"));
-            }
-
+            // Each key rotation adds digests, so they share one pattern. They are hexadecimal.
+            let pattern = quote_literal(&environment_digests.join("|"));
             let quoted_environment = quote_literal(environment);
-            let has_digest = digest_conditions.join(" OR ");
-            let condition = format!("(environment = {quoted_environment} AND ({has_digest}))");
+            let condition = format!("(environment = {quoted_environment} AND digests ~ {pattern})");
             environment_conditions.push(condition);
         }
         let is_certain = environment_conditions.join(" OR ");

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio_postgres::SimpleQueryRow;
 use writ_audit::merkle::{self, verify_inclusion};
-use writ_audit::{MerkleFrontier, MerkleHash, PublicKey, SignedCheckpoint};
+use writ_audit::{CheckpointKeys, MerkleFrontier, MerkleHash, SignedCheckpoint};
 use writ_evidence::merkle::MerkleTree;
 
 use crate::columns::{decode_hash, decode_hex, invalid_column_error, required_column_text};
@@ -37,7 +37,7 @@ pub struct RecordProof {
     /// The first checkpoint that covers the record.
     pub checkpoint: SignedCheckpoint,
     /// The key that the lake says it signs with.
-    pub key: PublicKey,
+    pub key: CheckpointKeys,
 }
 
 impl RecordProof {
@@ -49,8 +49,7 @@ impl RecordProof {
 
     /// Checks the path and the checkpoint's signature.
     pub fn verify(&self) -> Result<()> {
-        let checkpoint =
-            self.checkpoint.verify(&[self.key]).map_err(|e| LakeError(e.to_string()))?;
+        let checkpoint = self.checkpoint.verify(&self.key).map_err(|e| LakeError(e.to_string()))?;
         verify_inclusion(
             self.leaf_hash(),
             self.index,

@@ -9,7 +9,7 @@ use tokio_postgres::SimpleQueryRow;
 use writ_audit::erasure::{ErasureOrder, SignedErasure};
 use writ_audit::merkle::leaf_hash;
 use writ_audit::{
-    ChainHash, ChainState, ChainedRecordRef, MerkleFrontier, MerkleHash, PublicKey, Record,
+    ChainHash, ChainState, ChainedRecordRef, CheckpointKeys, MerkleFrontier, MerkleHash, Record,
     RecordBody, SignedCheckpoint, SourceHead, detachable,
 };
 
@@ -142,7 +142,7 @@ impl RecordVerifier {
     ///
     /// A checkpoint is the lake's signed statement of how many records the log has, and of their
     /// Merkle root. A mismatch becomes a finding in the report.
-    pub fn finish(mut self, mut signed: SignedCheckpoint, key: PublicKey) -> RemoteReport {
+    pub fn finish(mut self, mut signed: SignedCheckpoint, key: &CheckpointKeys) -> RemoteReport {
         let number = signed.content.number;
         let sealed_count = signed.content.tree_size;
         let read_count = self.tree.size();
@@ -169,7 +169,7 @@ impl RecordVerifier {
             findings.push(format!(
                 "the records are not what checkpoint {number} sealed: one of them was edited, removed, inserted or moved"
             ));
-        } else if let Err(error) = signed.verify(&[key]) {
+        } else if let Err(error) = signed.verify(key) {
             findings.push(format!("checkpoint {number}: {error}"));
         }
 
@@ -180,7 +180,7 @@ impl RecordVerifier {
 
 impl LakeReader {
     /// Returns the latest checkpoint, without its heads, and the key that the lake says it signs with.
-    pub async fn latest_checkpoint(&self) -> Result<(SignedCheckpoint, PublicKey)> {
+    pub async fn latest_checkpoint(&self) -> Result<(SignedCheckpoint, CheckpointKeys)> {
         let found = self.find_checkpoint("ORDER BY number DESC").await?;
         let (signed, key) = found.ok_or_else(|| {
             LakeError("the lake has no checkpoint yet; try again in a few seconds".to_owned())
@@ -195,7 +195,7 @@ impl LakeReader {
     /// `tree_sizes`. `progress` receives the number of verified records and the total.
     pub async fn verify_records(
         &self,
-        key: PublicKey,
+        key: &CheckpointKeys,
         tree_sizes: BTreeSet<u64>,
         progress: &dyn Fn(u64, u64),
     ) -> Result<RemoteReport> {
@@ -234,7 +234,7 @@ impl LakeReader {
     async fn load_deletion_proofs(
         &self,
         verifier: &mut RecordVerifier,
-        key: PublicKey,
+        key: &CheckpointKeys,
     ) -> Result<()> {
         self.load_retention_proof(verifier, key).await?;
         self.load_erasure_orders(verifier, key).await
@@ -248,7 +248,7 @@ impl LakeReader {
     async fn load_retention_proof(
         &self,
         verifier: &mut RecordVerifier,
-        key: PublicKey,
+        key: &CheckpointKeys,
     ) -> Result<()> {
         let Some(signed) = self.fetch_signed_retention_proof().await? else { return Ok(()) };
 
@@ -267,7 +267,7 @@ impl LakeReader {
         // The proof is valid only if it is signed with `key` and names this lake.
         let report = &mut verifier.report;
         let removed_count = verifier.tree.size();
-        let is_valid = signed.verify(&[key]).is_ok_and(|verified| verified.lake == report.lake);
+        let is_valid = signed.verify(key).is_ok_and(|verified| verified.lake == report.lake);
         if is_valid {
             report.removed = removed_count;
         } else {
@@ -283,7 +283,7 @@ impl LakeReader {
     async fn load_erasure_orders(
         &self,
         verifier: &mut RecordVerifier,
-        key: PublicKey,
+        key: &CheckpointKeys,
     ) -> Result<()> {
         let erasure_rows = self.query_rows("SELECT proof FROM erasures").await?;
         for row in erasure_rows {
@@ -291,7 +291,7 @@ impl LakeReader {
             let signed: SignedErasure =
                 serde_json::from_str(json).map_err(|_| invalid_column_error("proof"))?;
 
-            let is_valid = signed.is_signed_by(&[key]) && signed.order.lake == verifier.report.lake;
+            let is_valid = signed.is_signed_by(key) && signed.order.lake == verifier.report.lake;
             if is_valid {
                 verifier.report.erased.push(signed.order.to_string());
                 verifier.erasures.push(signed.order);

@@ -15,7 +15,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 use writ_lake_query::memory::resource_ledger::proc_fd_path;
 use writ_lake_query::workers::WorkerRoster;
 
@@ -85,7 +85,7 @@ pub(crate) struct ProcessLauncher {
     pub(crate) program: SqlProgram,
     pub(crate) tables: PathBuf,
     /// The lake's public checkpoint key.
-    pub(crate) key: PublicKey,
+    pub(crate) key: CheckpointKeys,
 }
 
 /// A running SQL process.

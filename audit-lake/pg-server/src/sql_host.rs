@@ -141,7 +141,7 @@ impl SqlHost {
             let launcher = ProcessLauncher {
                 program: program.clone(),
                 tables: tables.to_owned(),
-                key: engine.checkpoint_public_key(),
+                key: engine.checkpoint_public_key().clone(),
             };
             let supervisor = ProcessSupervisor {
                 launcher,

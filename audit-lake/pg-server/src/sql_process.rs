@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::sync::watch;
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 use writ_lake_query::lake_error::LakeError;
 use writ_lake_query::memory::memory_pool::QueryMemoryPool;
 use writ_lake_query::memory::resident_memory;
@@ -86,16 +86,20 @@ async fn serve_sessions_or_queries(tables: &Path) -> Result<(), LakeError> {
         Ok(account) => {
             set_process_name("writ-runner");
             let account = LedgerSlot::open(&account).map_err(LakeError::SqlProcess)?;
-            serve_as_query_runner(listener, LogFollower::open(tables, key)?, Arc::new(account))
+            serve_as_query_runner(listener, LogFollower::open(tables, &key)?, Arc::new(account))
                 .await
         }
-        Err(_) => serve_sessions(listener, tables, key).await.map_err(LakeError::SqlProcess),
+        Err(_) => serve_sessions(listener, tables, &key).await.map_err(LakeError::SqlProcess),
     }
 }
 
 /// Runs this process as a session process: it serves SQL sessions on `listener`, and keeps a pool
 /// of runners for their queries.
-async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -> io::Result<()> {
+async fn serve_sessions(
+    listener: UnixListener,
+    tables: &Path,
+    key: &CheckpointKeys,
+) -> io::Result<()> {
     set_process_name("writ-sessions");
 
     // The watchdog receives worker rosters from the parent. It ends this process if the heartbeat
@@ -114,7 +118,7 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
         std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into()).collect();
     arguments.pop();
     let program = SqlProgram { program: "/proc/self/exe".into(), arguments, nice: 0 };
-    let launcher = ProcessLauncher { program, tables: tables.to_owned(), key };
+    let launcher = ProcessLauncher { program, tables: tables.to_owned(), key: key.clone() };
 
     // The parent names this process's slot in the ledger of shared resources.
     let slot_name = std::env::var(SESSION_SLOT_ENV_VAR).map_err(io::Error::other)?;
@@ -183,7 +187,7 @@ pub fn set_process_name(name: &str) {
     let _nameless = std::fs::write("/proc/self/comm", name);
 }
 
-fn lake_public_key() -> io::Result<PublicKey> {
+fn lake_public_key() -> io::Result<CheckpointKeys> {
     let key = std::env::var(PUBLIC_KEY_ENV_VAR).map_err(io::Error::other)?;
     key.parse().map_err(io::Error::other)
 }

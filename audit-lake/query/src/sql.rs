@@ -21,7 +21,7 @@ use datafusion::prelude::{DataFrame, Expr, SessionConfig, SessionContext, ident,
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use writ_audit::checkpoint::{Checkpoint, SignedCheckpoint};
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 use writ_lake_pg_dialect::values::PgTimeZone;
 use writ_lake_pg_dialect::{DATABASE, SessionIdentity, StatementContext, catalog, tokens};
 use writ_lake_store::checkpoints::checkpoint_bundles;
@@ -130,7 +130,7 @@ impl SqlEngine {
     }
 
     /// Returns the lake's public checkpoint key.
-    pub fn checkpoint_public_key(&self) -> PublicKey {
+    pub fn checkpoint_public_key(&self) -> &CheckpointKeys {
         self.lake.key()
     }
 
@@ -426,13 +426,13 @@ impl CheckpointsPartition {
 
         let times: TimestampMicrosecondArray = rows.iter().map(|row| Some(row.at)).collect();
 
-        // The lake knows only its current public key. Checkpoints signed with another one show
-        // NULL.
-        let current_key = self.lake.key().to_string();
-        let current_key_id = self.lake.key().id();
+        // A checkpoint that none of the lake's keys has signed shows NULL.
+        let keys = self.lake.key();
+        let keys_text = keys.to_string();
+        let key_ids: Vec<String> = keys.all().map(|key| key.id().0).collect();
         let public_keys: StringArray = rows
             .iter()
-            .map(|row| (row.key == current_key_id.0).then_some(current_key.as_str()))
+            .map(|row| key_ids.contains(&row.key).then_some(keys_text.as_str()))
             .collect();
 
         // The columns are listed in the order of the table's schema.
@@ -539,8 +539,10 @@ pub(crate) mod tests {
         fn directory(&self) -> &Path {
             Path::new("nowhere")
         }
-        fn key(&self) -> PublicKey {
-            PublicKey([0; 32])
+        fn key(&self) -> &CheckpointKeys {
+            static KEYS: CheckpointKeys =
+                CheckpointKeys { current: writ_audit::PublicKey([0; 32]), retired: Vec::new() };
+            &KEYS
         }
         fn retirement_proof(
             &self,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
-use writ_audit::PublicKey;
+use writ_audit::CheckpointKeys;
 use writ_lake_query::workers::enrolled_key_digests;
 use writ_lake_store::bucket::BucketReader;
 use writ_model::config::EdgeConfig;
@@ -24,7 +24,7 @@ pub(super) struct WorkerAnnouncer {
     /// The worker's own `host:port`.
     pub(super) address: String,
     /// The public key in the bucket. `files` trusts it once a lake has confirmed it.
-    pub(super) key: PublicKey,
+    pub(super) key: CheckpointKeys,
     pub(super) files: Arc<BucketReader>,
     pub(super) identity: watch::Receiver<Arc<NodeIdentity>>,
     pub(super) config: watch::Receiver<Arc<EdgeConfig>>,
@@ -43,7 +43,7 @@ impl WorkerAnnouncer {
             }
             let result = endpoints::first_to_answer(attempts).await;
             if result.is_ok() {
-                self.files.trust_key(self.key);
+                self.files.trust_key(&self.key);
                 self.accepted_at.send_replace(Some(Instant::now()));
             }
             match &result {

@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 use writ_audit::chain::ChainState;
 use writ_audit::checkpoint::Checkpoint;
 use writ_audit::erasure::SignedErasure;
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 use writ_audit::merkle::MerkleFrontier;
 use writ_audit::retirement::SignedRetirement;
 
@@ -20,7 +20,7 @@ pub struct LakeState {
     /// The lake's directory.
     pub directory: PathBuf,
     /// The lake's public checkpoint key.
-    pub key: PublicKey,
+    pub key: CheckpointKeys,
     files: RwLock<Arc<Vec<DataFile>>>,
     checkpoint: RwLock<Option<Checkpoint>>,
     /// The tree of the last checkpoint, if this process has written one.
@@ -68,7 +68,7 @@ impl LakeState {
     /// Creates the state of a newly opened lake.
     pub fn new(
         directory: PathBuf,
-        key: PublicKey,
+        key: &CheckpointKeys,
         files: Vec<DataFile>,
         position: LakePosition,
         retired: Option<SignedRetirement>,
@@ -76,7 +76,7 @@ impl LakeState {
     ) -> Self {
         Self {
             directory,
-            key,
+            key: key.clone(),
             files: RwLock::new(Arc::new(files)),
             checkpoint: RwLock::new(checkpoint),
             sealed_tree: RwLock::default(),

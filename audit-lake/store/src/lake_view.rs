@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use writ_audit::erasure::SignedErasure;
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 use writ_audit::retirement::SignedRetirement;
 
 use crate::delta::table::DataFile;
@@ -33,7 +33,7 @@ pub trait LakeView: Debug + Send + Sync {
     fn directory(&self) -> &Path;
 
     /// Returns the lake's public checkpoint key.
-    fn key(&self) -> PublicKey;
+    fn key(&self) -> &CheckpointKeys;
 
     /// Returns the signed proof for the records that retention has deleted, if any.
     fn retirement_proof(&self) -> Result<Option<SignedRetirement>, StoreError>;
@@ -60,8 +60,8 @@ impl LakeView for LakeState {
         &self.directory
     }
 
-    fn key(&self) -> PublicKey {
-        self.key
+    fn key(&self) -> &CheckpointKeys {
+        &self.key
     }
 
     fn retirement_proof(&self) -> Result<Option<SignedRetirement>, StoreError> {

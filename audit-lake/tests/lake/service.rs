@@ -51,6 +51,7 @@ pub async fn http_get(address: SocketAddr, path: &str) -> String {
 pub fn config(data_dir: PathBuf) -> LakeConfig {
     let any: SocketAddr = ANY_PORT.parse().expect("address");
     LakeConfig {
+        key_files: writ_node::KeyFiles::PLAIN,
         name: "lake-1".into(),
         ca_file: data_dir.join("ca.pem"),
         data_dir,
@@ -258,9 +259,9 @@ async fn shipped_batches_are_acknowledged_queryable_and_resumable() {
     assert!(error.message().contains("resume shipping from 7"), "{error}");
     drop(client);
     let tables = service.dir.path().join("tables");
-    let key = service.running.public_key();
+    let key = service.running.public_key().clone();
     service.running.shutdown().await.expect("stopped");
-    let report = verify(&tables, &[key]).expect("verified");
+    let report = verify(&tables, &key).expect("verified");
     assert!(report.is_intact(), "{report}");
     // The lake has written that it began, and what it was asked.
     assert_eq!((report.records, report.sealed), (9, 9));
@@ -294,9 +295,9 @@ async fn two_processes_of_one_edge_ship_separate_streams() {
     assert_eq!(other.code(), Code::PermissionDenied);
     drop((old, new));
     let tables = service.dir.path().join("tables");
-    let key = service.running.public_key();
+    let key = service.running.public_key().clone();
     service.running.shutdown().await.expect("stopped");
-    let report = verify(&tables, &[key]).expect("verified");
+    let report = verify(&tables, &key).expect("verified");
     assert!(report.is_intact(), "{report}");
     let sources: Vec<_> = report.sources.into_iter().collect();
     let own = ("lake:lake-1".to_owned(), 2);
@@ -314,7 +315,7 @@ async fn alone_shutdown_seals_received_records_and_closes_open_connections() {
     let mut acks = client.ship(batches).await.expect("shipping").into_inner();
     assert_eq!(acks.next().await.expect("an answer").expect("committed").seq, 2);
     let tables = service.dir.path().join("tables");
-    let key = service.running.public_key();
+    let key = service.running.public_key().clone();
     // The client never ends its stream, and an auditor stays connected.
     let token = service.authority.token("user:erin", 60);
     let driver = service.connect("erin", &token).await.expect("connected");
@@ -323,7 +324,7 @@ async fn alone_shutdown_seals_received_records_and_closes_open_connections() {
     assert!(acks.next().await.is_none_or(|ack| ack.is_err()), "the stream has ended");
     driver.simple_query("SELECT 1").await.expect_err("disconnected");
     drop(send);
-    let report = verify(&tables, &[key]).expect("verified");
+    let report = verify(&tables, &key).expect("verified");
     assert!(report.is_intact(), "{report}");
     assert_eq!(report.sealed, 4);
 }
@@ -351,10 +352,10 @@ async fn unreachable_edge_does_not_block_shutdown() {
     drop(cut);
     let _open_and_silent = network.await.expect("cut");
     let tables = service.dir.path().join("tables");
-    let key = service.running.public_key();
+    let key = service.running.public_key().clone();
     let stopped = tokio::time::timeout(Duration::from_secs(60), service.running.shutdown()).await;
     stopped.expect("in time").expect("in order");
-    let report = verify(&tables, &[key]).expect("verified");
+    let report = verify(&tables, &key).expect("verified");
     assert!(report.is_intact() && report.sealed == report.records, "{report}");
 }
 

@@ -25,6 +25,9 @@ pub(crate) enum LakeCommand {
     /// The former writer stops writing and becomes a standby. It need not be reachable. Edges, workers and the control plane
     /// switch to this lake if it is in their `lake_ingest` and `lake_sql`.
     Promote(ServerArgs),
+    /// Rotate or copy the key that signs checkpoints
+    #[command(subcommand)]
+    Key(LakeKeyCommand),
     /// Erase SQL text and bind values from a stopped lake
     ///
     /// The records still show who did what and when, and all proofs stay valid.
@@ -41,6 +44,18 @@ pub(crate) enum LakeCommand {
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
     },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum LakeKeyCommand {
+    /// Replace the key of a stopped lake
+    ///
+    /// Earlier checkpoints still verify. The old private key is deleted, and cannot vouch for later records.
+    Rotate(ServerArgs),
+    /// Print the private key, for a backup or a standby
+    Export(ServerArgs),
+    /// Read an exported key from standard input, and store it
+    Import(ServerArgs),
 }
 
 #[derive(Debug, Args)]

@@ -51,7 +51,7 @@ pub(crate) use identity_providers::{
     AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup, ProviderPreset,
 };
 pub(crate) use jobs::{JobsCommand, LineageArgs, RunJob};
-pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand};
+pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand, LakeKeyCommand};
 pub(crate) use monitoring::{
     AlertsCommand, DetectionsCommand, DisclosedArgs, DisclosureIndexArgs, ExposureArgs,
     ReviewDecisionArgs, ReviewSettingsArgs, ReviewsCommand, SearchArgs,

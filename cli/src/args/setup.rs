@@ -57,6 +57,8 @@ pub(crate) struct MachineArgs {
     /// line of standard input.
     #[arg(long = "credential", value_name = "NAME")]
     pub(crate) credentials: Vec<String>,
+    #[command(flatten)]
+    pub(crate) keys: crate::planes::KeyOptions,
     /// Do not start the services
     #[arg(long)]
     pub(crate) no_start: bool,

@@ -67,7 +67,7 @@ pub(crate) async fn run(
 
         // These commands recover from the loss of access or of data.
         ClusterCommand::Recover { config: path, single_administrator: true, .. } => {
-            let recovery_settings = members::recovery_settings(path.as_deref())?;
+            let recovery_settings = members::recovery_settings(path.as_deref()).await?;
             let enabled = false;
             set_two_admin_rule(settings.format, &recovery_settings, enabled).await
         }
@@ -167,7 +167,7 @@ async fn invite_for_recovery(
     let first_admin = config.bootstrap.first_admin.as_deref().unwrap_or("admin");
     let id = &id.unwrap_or_else(|| format!("user:{}", first_admin.to_lowercase()));
 
-    let machine = planes::key_access_client_settings(&config, id)?;
+    let machine = planes::key_access_client_settings(&config, id).await?;
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     let reply = client::connect(&machine).await?.invite(request).await?.into_inner();
 
@@ -181,8 +181,16 @@ async fn invite_for_recovery(
 /// Describes a member of the cluster for `writ cluster status`.
 fn member_status_row(member: &v1::Member, has_leader: bool) -> Value {
     const MINUTE_MS: u64 = 60_000;
-    let v1::Member { id, address, voter, unresponsive, entries_behind, clock_ahead_ms, level } =
-        member;
+    let v1::Member {
+        id,
+        address,
+        voter,
+        unresponsive,
+        entries_behind,
+        clock_ahead_ms,
+        level,
+        crypto_module,
+    } = member;
 
     let role = if *voter { "voter" } else { "learner" };
 
@@ -204,6 +212,7 @@ fn member_status_row(member: &v1::Member, has_leader: bool) -> Value {
 
     json!({
         "id": id,
+        "crypto_module": crypto_module,
         "address": address,
         "role": role,
         "state": state,

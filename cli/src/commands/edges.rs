@@ -273,6 +273,7 @@ fn edge_row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
         "seen": format_ago(edge.last_seen_micros, now),
         "certificate_expires_at": format_time(edge.certificate_expires_at_micros),
         "software_version": edge.software_version,
+        "crypto_module": edge.crypto_module,
         "draining": edge.draining,
         "drained_by": edge.drained_by,
         "drain_reason": edge.drain_reason,

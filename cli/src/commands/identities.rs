@@ -102,7 +102,7 @@ async fn connect(
         return client::connect(settings).await;
     };
     let config = planes::load_given_or_default_path(config.as_deref())?;
-    client::connect(&planes::key_access_client_settings(&config, id)?).await
+    client::connect(&planes::key_access_client_settings(&config, id).await?).await
 }
 
 /// Prints the principals, and a note for each group membership that is not in effect yet.

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     fn base64_keys(password: &str, salt: &str) -> (String, String) {
-        let salt = STANDARD.decode(salt).expect("base64").try_into().expect("16 bytes");
+        let salt = STANDARD.decode(salt).expect("base64");
         let PasswordKeys { stored_key, server_key } = SaltedPassword::new(password, &salt).keys();
         (STANDARD.encode(stored_key.expose()), STANDARD.encode(server_key.expose()))
     }

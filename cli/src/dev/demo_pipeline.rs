@@ -121,6 +121,6 @@ async fn service_client(dir: &Path) -> Result<AdminClient> {
     .await?;
 
     let config: ControlPlaneFile = planes::load(&config_path(dir, Plane::ControlPlane))?;
-    let settings = planes::key_access_client_settings(&config, sample_logins::ADMIN)?;
+    let settings = planes::key_access_client_settings(&config, sample_logins::ADMIN).await?;
     client::connect(&settings.with_token(reply.token)).await
 }

@@ -72,7 +72,7 @@ pub(super) async fn call_and_approve<T>(
 /// Logs in as `id`, and returns the client and its token.
 pub(super) async fn log_in(dir: &Path, id: &str) -> Result<(AdminClient, String)> {
     let config: ControlPlaneFile = planes::load(&config_path(dir, Plane::ControlPlane))?;
-    let machine = planes::key_access_client_settings(&config, id)?;
+    let machine = planes::key_access_client_settings(&config, id).await?;
     let path = dir.join("login-keys").join(format!("{}.key", id.replace([':', '/'], "-")));
     let known = std::fs::read_to_string(&path).ok();
     let session = match &known {

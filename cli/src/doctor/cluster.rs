@@ -1,5 +1,8 @@
 //! The checks that need only the control plane's view of the cluster.
 
+use std::collections::BTreeSet;
+
+use writ_model::crypto::{describes_fips_mode, module_description};
 use writ_proto::v1;
 
 use super::Report;
@@ -226,6 +229,32 @@ pub(super) fn check_audit_delivery(
     report.pass_if_no_findings(CHECK, format!("no record has waited longer than {lag_max}"));
 }
 
+/// Reports the cryptographic modules, and the nodes that are not in FIPS mode while others are.
+pub(super) fn check_cryptography(
+    report: &mut Report,
+    status: &v1::ClusterStatusReply,
+    nodes: &[v1::EdgeStatus],
+) {
+    const CHECK: &str = "cryptography";
+
+    let members =
+        status.members.iter().map(|it| (format!("node {}", it.id), it.crypto_module.clone()));
+    let others = nodes.iter().map(|it| (it.id.clone(), it.crypto_module.clone()));
+    let mut modules: Vec<(String, String)> = members.chain(others).collect();
+    modules.retain(|(_, module)| !module.is_empty());
+
+    if modules.iter().any(|(_, module)| describes_fips_mode(module)) {
+        modules.push(("this command".to_owned(), module_description()));
+        for (name, module) in modules.iter().filter(|(_, module)| !describes_fips_mode(module)) {
+            let message = format!("{name} uses {module}, but other nodes are in FIPS mode");
+            report.warn(CHECK, message, "Install the FIPS build there.");
+        }
+    }
+
+    let distinct: BTreeSet<String> = modules.into_iter().map(|(_, module)| module).collect();
+    report.pass_if_no_findings(CHECK, Vec::from_iter(distinct).join(", "));
+}
+
 pub(super) fn check_backup(report: &mut Report, status: &v1::ClusterStatusReply) {
     const CHECK: &str = "backup";
     let fix = "On a control plane machine, run `sudo -u writ writ cluster backup /var/backups/writ/$(date +%F)` every day.";
@@ -324,6 +353,7 @@ mod tests {
         check_clock_skew(&mut report, &status, &edges, NOW);
         check_audit_delivery(&mut report, &status, &edges);
         check_backup(&mut report, &status);
+        check_cryptography(&mut report, &status, &edges);
         check_edges_and_lakes(&mut report, &v1::ListEdgesReply { edges, epoch: 0 });
         report
             .0
@@ -358,6 +388,11 @@ mod tests {
             failing_checks(|_, edge| edge.connected = false),
             [("edges and lakes", Failure)]
         );
+        let mixed = failing_checks(|status, edge| {
+            status.members[0].crypto_module = "AWS-LC-FIPS 4.2.0 (FIPS mode)".into();
+            edge.crypto_module = "AWS-LC 5.1.0 (not in FIPS mode)".into();
+        });
+        assert_eq!(mixed.first(), Some(&("cryptography", Warning)));
         assert_eq!(failing_checks(|_, edge| edge.audit_lag_ms = 60_000), [("audit lag", Failure)]);
         assert_eq!(
             failing_checks(|_, edge| edge.certificate_expires_at_micros = NOW),

@@ -66,6 +66,7 @@ async fn check_cluster(report: &mut Report, settings: &ClientSettings) -> Result
 
     cluster::check_clock_skew(report, &status, nodes, local_now);
     cluster::check_audit_delivery(report, &status, nodes);
+    cluster::check_cryptography(report, &status, nodes);
     cluster::check_backup(report, &status);
     cluster::check_manual_recovery_needed(report, &status);
 

@@ -27,11 +27,14 @@ pub(crate) async fn create(
 
     crate::setup::layout::check_may_write(&config.data_dir)?;
     check_parent_exists(file)?;
-    let mut backup = BackupWriter::begin(file, &config.data_dir, renews_key).map_err(to_failure)?;
+    let key_files = config.keys.open(&config.data_dir).await?;
+    let mut backup =
+        BackupWriter::begin(file, &config.data_dir, renews_key, &key_files).map_err(to_failure)?;
 
     // Instead of logging in, the command proves that it can read this machine's keys.
-    let proof = writ_control_plane::sign_backup_proof(&config.data_dir, super::startup::now())
-        .map_err(to_failure)?;
+    let proof =
+        writ_control_plane::sign_backup_proof(&config.data_dir, super::startup::now(), &key_files)
+            .map_err(to_failure)?;
     let machine_settings = super::settings_with_proof(config, proof);
     let mut admin = crate::client::connect(&machine_settings).await?;
 
@@ -133,7 +136,8 @@ pub(crate) async fn restore(
         _ => None,
     };
 
-    let ports = ControlPlanePorts::production();
+    let key_files = config.keys.open(&config.data_dir).await?;
+    let ports = ControlPlanePorts { key_files, ..ControlPlanePorts::production() };
     let summary = restore(file, &recovery_key, &config.data_dir, lake.as_ref(), &ports).await;
     let RestoreSummary { cluster, last, at, epoch, recovered_events, unproven } =
         summary.map_err(to_failure)?;

@@ -6,7 +6,10 @@ use serde::de::value::Error as ValueError;
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use toml::Value;
 
-use super::{BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, LakeQueryOptions, WorkerFile};
+use super::{
+    BootstrapOptions, ControlPlaneFile, EdgeFile, KeyOptions, LakeFile, LakeQueryOptions,
+    WorkerFile,
+};
 use crate::failure::{Failure, Result, closest_spelling, file_error, suggest_for_unknown_field};
 use crate::setup::layout;
 
@@ -16,8 +19,10 @@ pub(crate) trait ConfigFile: DeserializeOwned {
     const NAME: &'static str;
 
     fn options() -> Vec<&'static str> {
-        struct_field_names::<Self>().to_vec()
+        [struct_field_names::<Self>(), struct_field_names::<KeyOptions>()].concat()
     }
+
+    fn key_options(&mut self) -> &mut KeyOptions;
 
     fn from_table(table: toml::Table) -> std::result::Result<Self, toml::de::Error> {
         table.try_into()
@@ -27,9 +32,14 @@ pub(crate) trait ConfigFile: DeserializeOwned {
 impl ConfigFile for ControlPlaneFile {
     const NAME: &'static str = "control-plane";
 
+    fn key_options(&mut self) -> &mut KeyOptions {
+        &mut self.keys
+    }
+
     fn options() -> Vec<&'static str> {
         [
             struct_field_names::<Self>(),
+            struct_field_names::<KeyOptions>(),
             struct_field_names::<BootstrapOptions>(),
             struct_field_names::<LakeQueryOptions>(),
         ]
@@ -38,25 +48,47 @@ impl ConfigFile for ControlPlaneFile {
 
     /// serde's own flattening would leave the option's name out of errors.
     fn from_table(table: toml::Table) -> std::result::Result<Self, toml::de::Error> {
-        let split = |table: toml::Table, names: &[&str]| -> (toml::Table, toml::Table) {
-            table.into_iter().partition(|it| names.contains(&it.0.as_str()))
-        };
-        let (bootstrap, rest) = split(table, struct_field_names::<BootstrapOptions>());
-        let (lake, rest) = split(rest, struct_field_names::<LakeQueryOptions>());
+        let (bootstrap, rest) = split_options::<BootstrapOptions>(table);
+        let (lake, rest) = split_options::<LakeQueryOptions>(rest);
         Ok(Self { bootstrap: bootstrap.try_into()?, lake: lake.try_into()?, ..rest.try_into()? })
     }
 }
 
 impl ConfigFile for EdgeFile {
     const NAME: &'static str = "edge";
+
+    fn key_options(&mut self) -> &mut KeyOptions {
+        &mut self.keys
+    }
 }
 
 impl ConfigFile for LakeFile {
     const NAME: &'static str = "lake";
+
+    fn key_options(&mut self) -> &mut KeyOptions {
+        &mut self.keys
+    }
 }
 
 impl ConfigFile for WorkerFile {
     const NAME: &'static str = "worker";
+
+    fn key_options(&mut self) -> &mut KeyOptions {
+        &mut self.keys
+    }
+}
+
+/// Returns the options in `table` that are fields of `T`, and the others.
+fn split_options<T: DeserializeOwned>(table: toml::Table) -> (toml::Table, toml::Table) {
+    let names = struct_field_names::<T>();
+    table.into_iter().partition(|(name, _)| names.contains(&name.as_str()))
+}
+
+fn deserialize<T: ConfigFile>(table: toml::Table) -> std::result::Result<T, toml::de::Error> {
+    let (key_options, rest) = split_options::<KeyOptions>(table);
+    let mut file = T::from_table(rest)?;
+    *file.key_options() = key_options.try_into()?;
+    Ok(file)
 }
 
 /// Reads a configuration file and applies the overrides from environment variables.
@@ -111,7 +143,7 @@ fn parse<T: ConfigFile>(
     // If an overridden option has the wrong type, retry with its next reading. Each retry uses up a
     // reading, so the loop ends.
     loop {
-        let problem = match T::from_table(table.clone()) {
+        let problem = match deserialize(table.clone()) {
             Ok(config) => return Ok(config),
             Err(error) => collapse_whitespace(&error.to_string()),
         };

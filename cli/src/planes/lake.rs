@@ -7,30 +7,33 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tokio::net::TcpStream;
+use writ_audit::SigningKey;
 use writ_audit::erasure::ErasureFilter;
 use writ_audit_lake::app::{self, LakeConfig, LakePorts};
 use writ_audit_lake::eraser::{Eraser, ErasureCounts};
 use writ_audit_lake::standby::{self, StandbyControl};
+use writ_audit_lake::storage::{StorageConfig, rotate_checkpoint_key};
 use writ_audit_lake::{CommitIntervals, LakeError, SqlHost, SqlProgram, worker};
 use writ_evidence::Moment;
 use writ_lake_pg_server::sql_process;
 pub(crate) use writ_lake_pg_server::sql_process::configure_runtime as prepare_sql;
 use writ_lake_query::workers::DEFAULT_SCAN_BYTES_PER_CORE;
 use writ_lake_store::bucket::{Bucket, RemainingVersions};
+use writ_lake_store::checkpoints::keys;
 use writ_lake_store::error::StoreError;
 use writ_lake_store::retention::RetentionConfig;
 use writ_lake_store::witnessing::{DEFAULT_SUBMISSION_INTERVAL, WitnessConfig};
 use writ_model::Timestamp;
-use writ_node::NodeConfig;
 use writ_node::directory::{DirectoryKind, check_format};
+use writ_node::{KeyFiles, NodeConfig};
 use writ_proto::v1::NodeKind;
 
 use super::startup::{RunningPlane, clock, now};
 use super::{LakeFile, WorkerFile, load_given_or_default_path, sd_notify, wait_for_stop_signal};
-use crate::args::EraseArgs;
+use crate::args::{EraseArgs, LakeKeyCommand};
 use crate::commands::verify::witnesses::read_policy;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{ProgressReporter, print_note, print_result};
+use crate::output::{ProgressReporter, print_note, print_result, say};
 use crate::settings::ClientSettings;
 use crate::setup::layout::check_may_write;
 
@@ -54,7 +57,7 @@ fn lake_failure(error: impl std::fmt::Display) -> Failure {
 }
 
 /// Validates the options of `lake.toml`, and converts them to the lake's own configuration.
-fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
+fn config_from_file(file: LakeFile, key_files: KeyFiles) -> Result<LakeConfig> {
     if let Some(nice) = file.query_nice
         && nice > 19
     {
@@ -77,6 +80,7 @@ fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
         bucket,
         name: file.name,
         data_dir: file.data_dir,
+        key_files,
         ingest_listen: file.ingest_listen,
         sql_listen: file.sql_listen,
         metrics_listen: file.metrics_listen,
@@ -108,8 +112,9 @@ fn lake_ports(query_nice: Option<u8>) -> LakePorts {
 /// Starts a lake that is the writer.
 pub(super) async fn start(file: LakeFile) -> Result<RunningPlane> {
     let ports = lake_ports(file.query_nice);
+    let key_files = file.keys.open_for_service(&file.data_dir).await?;
     Ok(RunningPlane::Lake(Box::new(
-        app::start(config_from_file(file)?, ports).await.map_err(lake_failure)?,
+        app::start(config_from_file(file, key_files)?, ports).await.map_err(lake_failure)?,
     )))
 }
 
@@ -118,7 +123,8 @@ pub(super) async fn start(file: LakeFile) -> Result<RunningPlane> {
 /// promoted.
 pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
     let query_nice = file.query_nice;
-    let config = config_from_file(file)?;
+    let key_files = file.keys.open_for_service(&file.data_dir).await?;
+    let config = config_from_file(file, key_files)?;
 
     // `None` means that the signal arrived while this lake was still a standby.
     let started = start_when_writer(&config, || lake_ports(query_nice)).await?;
@@ -270,6 +276,62 @@ async fn is_serving(file: &LakeFile) -> bool {
     TcpStream::connect(file.ingest_listen).await.is_ok()
 }
 
+/// Runs `writ lake key`.
+pub(super) async fn run_key_command(
+    settings: &ClientSettings,
+    command: LakeKeyCommand,
+) -> Result<CommandOutcome> {
+    let (LakeKeyCommand::Rotate(args)
+    | LakeKeyCommand::Export(args)
+    | LakeKeyCommand::Import(args)) = &command;
+    let file: LakeFile = load_given_or_default_path(args.config.as_deref())?;
+    check_may_write(&file.data_dir)?;
+    let key_files = file.keys.open(&file.data_dir).await?;
+    let storage = config_from_file(file, key_files)?.storage_config();
+
+    match command {
+        LakeKeyCommand::Rotate(_) => rotate_key(settings, &storage).await?,
+        LakeKeyCommand::Export(_) => {
+            let key = keys::load(&storage.key_file, &storage.key_files).map_err(lake_failure)?;
+            say!("{}", key.to_text().expose().trim_end());
+        }
+        LakeKeyCommand::Import(_) => {
+            let text = crate::commands::auth::read_secret_from_stdin("checkpoint key")?;
+            let key = SigningKey::from_text(&text).map_err(|it| Failure::usage(it.to_string()))?;
+            keys::replace(&storage.key_file, &key, &storage.key_files).map_err(lake_failure)?;
+
+            let id = key.public_key().id().0;
+            let text =
+                format!("Stored the checkpoint key {id}. Restart the lake if it is running.");
+            print_result(settings.format, &text, &json!({ "key": id }));
+        }
+    }
+    Ok(CommandOutcome::Done)
+}
+
+async fn rotate_key(settings: &ClientSettings, storage: &StorageConfig) -> Result<()> {
+    let keys = rotate_checkpoint_key(storage).await.map_err(lake_failure)?;
+
+    let mut steps = vec!["Back up the new key: `writ lake key export`.".to_owned()];
+    if storage.witnesses.is_some() {
+        steps.push("Give the line from `writ lake log-key ORIGIN` to your witnesses, and add it to the witness policy.".to_owned());
+    }
+    steps.push("Start the lake.".to_owned());
+    if storage.bucket.is_some() {
+        steps.push("Import the key on each standby, and restart standbys and workers.".to_owned());
+    }
+    let public_file = keys::public_key_path(&storage.key_file);
+    steps.push(format!("Give {} to your auditors.", public_file.display()));
+
+    let id = keys.current.id().0;
+    let mut text = format!("The checkpoint key is now {id}. Next:");
+    for (number, step) in (1..).zip(steps) {
+        text += &format!("\n  {number}. {step}");
+    }
+    print_result(settings.format, &text, &json!({ "key": id, "public_keys": keys.to_string() }));
+    Ok(())
+}
+
 /// Runs the SQL process for the lake that spawned this process.
 pub(crate) async fn run_sql_process(tables: &Path) -> Result<CommandOutcome> {
     let served = sql_process::serve(tables).await;
@@ -283,6 +345,7 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
     let WorkerFile {
         name,
         data_dir,
+        keys,
         listen,
         advertised_address,
         metrics_listen,
@@ -308,6 +371,7 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
         control_plane,
         ca_file,
         join_token,
+        key_files: keys.open_for_service(&data_dir).await?,
         data_dir,
     };
     let config = worker::WorkerConfig {
@@ -370,7 +434,8 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
     let filter = parse_erasure_filter(erase)?;
 
     // Scan the lake for matching records. Without a confirmation, they are only counted.
-    let storage = config_from_file(file)?.storage_config();
+    let key_files = file.keys.open(&file.data_dir).await?;
+    let storage = config_from_file(file, key_files)?.storage_config();
     let progress = ProgressReporter::new();
     let on_scanned = |done, total| progress.report("scanned up to record", done, total);
     let eraser = Eraser::open_and_find_records(&storage, filter, now(), &on_scanned)

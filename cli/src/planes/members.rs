@@ -20,9 +20,13 @@ const PROMOTION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns client settings that prove access to this node's keys.
 #[cfg(feature = "control-plane")]
-fn member_settings(config: &ControlPlaneFile) -> Result<ClientSettings> {
-    let proof =
-        writ_control_plane::sign_node_invitation_proof(&config.data_dir, super::startup::now());
+async fn member_settings(config: &ControlPlaneFile) -> Result<ClientSettings> {
+    let key_files = config.keys.open(&config.data_dir).await?;
+    let proof = writ_control_plane::sign_node_invitation_proof(
+        &config.data_dir,
+        super::startup::now(),
+        &key_files,
+    );
     Ok(super::settings_with_proof(
         config,
         proof.map_err(|error| crate::failure::Failure::other(error.to_string()))?,
@@ -34,7 +38,7 @@ pub(crate) async fn issue_node_join_token(
     config: &ControlPlaneFile,
     valid_ms: u64,
 ) -> Result<IssuedToken> {
-    let machine = member_settings(config)?;
+    let machine = member_settings(config).await?;
     let invited = client::connect_cluster(&machine)
         .await?
         .invite_node(v1::InviteNodeRequest { valid_ms })
@@ -78,7 +82,9 @@ async fn join_as_learner(
             "host_names is empty: set the name at which the other nodes reach this node",
         ));
     }
-    let joining = writ_control_plane::PendingJoin::new(&config.data_dir).map_err(failed)?;
+    let key_files = config.keys.open(&config.data_dir).await?;
+    let joining =
+        writ_control_plane::PendingJoin::new(&config.data_dir, &key_files).map_err(failed)?;
     let request = joining.build_request(token, config.address());
     let reply =
         client::connect_cluster_anonymous(cluster).await?.join_cluster(request).await?.into_inner();
@@ -125,7 +131,7 @@ pub(super) async fn request_promotion_until_voter(config: ControlPlaneFile) {
         return;
     };
     let promote = async || -> Result<()> {
-        client::connect_cluster(&member_settings(&config)?)
+        client::connect_cluster(&member_settings(&config).await?)
             .await?
             .promote_node(v1::NodeRequest { id })
             .await?;
@@ -140,7 +146,7 @@ pub(super) async fn request_promotion_until_voter(config: ControlPlaneFile) {
 }
 
 #[cfg(not(feature = "control-plane"))]
-fn member_settings(_config: &ControlPlaneFile) -> Result<ClientSettings> {
+async fn member_settings(_config: &ControlPlaneFile) -> Result<ClientSettings> {
     Err(super::startup::missing_feature_error("control-plane"))
 }
 
@@ -151,10 +157,14 @@ async fn join_as_learner(_: &ClientSettings, _: &ControlPlaneFile, _token: &str)
 
 /// Returns the settings with which this machine turns off the two-administrator rule.
 #[cfg(feature = "control-plane")]
-pub(crate) fn recovery_settings(config: Option<&std::path::Path>) -> Result<ClientSettings> {
+pub(crate) async fn recovery_settings(config: Option<&std::path::Path>) -> Result<ClientSettings> {
     let config: ControlPlaneFile = super::load_given_or_default_path(config)?;
-    let proof =
-        writ_control_plane::sign_admin_recovery_proof(&config.data_dir, super::startup::now());
+    let key_files = config.keys.open(&config.data_dir).await?;
+    let proof = writ_control_plane::sign_admin_recovery_proof(
+        &config.data_dir,
+        super::startup::now(),
+        &key_files,
+    );
     let failed = |error| {
         crate::failure::Failure::other(format!(
             "{error}; run this on a control plane machine, as the service's user"
@@ -164,6 +174,6 @@ pub(crate) fn recovery_settings(config: Option<&std::path::Path>) -> Result<Clie
 }
 
 #[cfg(not(feature = "control-plane"))]
-pub(crate) fn recovery_settings(_config: Option<&std::path::Path>) -> Result<ClientSettings> {
+pub(crate) async fn recovery_settings(_config: Option<&std::path::Path>) -> Result<ClientSettings> {
     Err(super::startup::missing_feature_error("control-plane"))
 }

@@ -14,6 +14,7 @@ mod config_file;
 #[cfg(feature = "control-plane")]
 mod http;
 mod http_options;
+mod key_options;
 #[cfg_attr(not(feature = "lake"), path = "no_lake.rs")]
 pub(crate) mod lake;
 pub(crate) mod members;
@@ -25,6 +26,7 @@ mod workload;
 
 pub(crate) use config_file::{load, load_given_or_default_path};
 pub(crate) use http_options::is_tls_or_loopback;
+pub(crate) use key_options::KeyOptions;
 pub(crate) use options::{
     BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, LakeQueryOptions, WorkerFile,
     sessions_per_agent_max,
@@ -33,12 +35,12 @@ pub(crate) use startup::RunningPlane;
 
 /// Returns client settings that authenticate with a proof of access to the control plane's keys.
 /// The proof allows inviting `id`.
-pub(crate) fn key_access_client_settings(
+pub(crate) async fn key_access_client_settings(
     config: &ControlPlaneFile,
     id: &str,
 ) -> Result<ClientSettings> {
     let id = id.parse::<PrincipalId>().map_err(|error| Failure::usage(error.to_string()))?;
-    Ok(settings_with_proof(config, startup::machine_proof(&config.data_dir, &id)?))
+    Ok(settings_with_proof(config, startup::machine_proof(config, &id).await?))
 }
 
 /// Returns client settings that present `proof` to the control plane described by `config`.
@@ -108,6 +110,7 @@ pub(crate) async fn run_lake(
             let file: LakeFile = load_given_or_default_path(args.config.as_deref())?;
             lake::promote(settings, &file).await
         }
+        Some(LakeCommand::Key(command)) => lake::run_key_command(settings, command).await,
         Some(LakeCommand::Erase(args)) => lake::erase(settings, &args).await,
         Some(LakeCommand::LogKey { origin, key }) => {
             // The default is the checkpoint key of the lake on this machine.

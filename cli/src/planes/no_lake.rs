@@ -41,3 +41,10 @@ pub(super) async fn promote(
 ) -> Result<CommandOutcome> {
     Err(missing_feature_error("lake"))
 }
+
+pub(super) async fn run_key_command(
+    _settings: &ClientSettings,
+    _command: crate::args::LakeKeyCommand,
+) -> Result<CommandOutcome> {
+    Err(missing_feature_error("lake"))
+}

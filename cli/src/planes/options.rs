@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::KeyOptions;
 use crate::args::Plane;
 
 /// The contents of `control-plane.toml`.
@@ -16,6 +17,9 @@ pub(crate) struct ControlPlaneFile {
     pub(crate) node_id: u64,
     /// The directory for keys, log and state.
     pub(crate) data_dir: PathBuf,
+    /// The options for the key files and for Vault. [`super::config_file`] fills them.
+    #[serde(flatten, skip_deserializing)]
+    pub(crate) keys: KeyOptions,
     /// The gRPC listen address.
     pub(crate) listen: SocketAddr,
     /// The host names and addresses at which the node is reached.
@@ -164,6 +168,9 @@ pub(crate) struct EdgeFile {
     pub(crate) environment: String,
     /// The directory for the certificate, the last known good configuration and the spool.
     pub(crate) data_dir: PathBuf,
+    /// The options for the key files and for Vault. [`super::config_file`] fills them.
+    #[serde(flatten, skip_deserializing)]
+    pub(crate) keys: KeyOptions,
     /// The listen address for PostgreSQL clients.
     pub(crate) listen: SocketAddr,
     /// The listen address for the clients of each MySQL database, as `NAME=ADDRESS`.
@@ -251,18 +258,6 @@ pub(crate) struct EdgeFile {
     /// The networks of the reverse proxies whose `X-Forwarded-For` header the MCP listener accepts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) trusted_proxies: Vec<String>,
-    /// The address of the Vault server that holds database passwords, as `https://host:port`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) vault_address: Option<String>,
-    /// The file that contains the Vault token.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) vault_token_file: Option<PathBuf>,
-    /// The CA to trust for Vault instead of the system's CAs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) vault_ca_file: Option<PathBuf>,
-    /// The Vault namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) vault_namespace: Option<String>,
     /// The file with the secret key for hash masks. It must be the same on every edge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mask_key_file: Option<PathBuf>,
@@ -300,6 +295,9 @@ pub(crate) struct LakeFile {
     pub(crate) name: String,
     /// The directory for tables, checkpoints and keys.
     pub(crate) data_dir: PathBuf,
+    /// The options for the key files and for Vault. [`super::config_file`] fills them.
+    #[serde(flatten, skip_deserializing)]
+    pub(crate) keys: KeyOptions,
     /// The bucket that stores the lake, as `s3://NAME/PREFIX`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) bucket: Option<String>,
@@ -356,6 +354,9 @@ pub(crate) struct WorkerFile {
     pub(crate) name: String,
     /// The directory for the worker's certificate.
     pub(crate) data_dir: PathBuf,
+    /// The options for the key files and for Vault. [`super::config_file`] fills them.
+    #[serde(flatten, skip_deserializing)]
+    pub(crate) keys: KeyOptions,
     /// The listen address for the lake and other workers.
     pub(crate) listen: SocketAddr,
     /// The `host:port` at which they reach it, if it is not the first host name and the port of `listen`.

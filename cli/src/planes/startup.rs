@@ -1,7 +1,6 @@
 //! Converts configuration files to the planes' own configuration types, and calls their composition
 //! roots.
 
-use std::path::Path;
 #[cfg(any(feature = "edge", feature = "lake"))]
 use std::sync::Arc;
 
@@ -90,6 +89,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     let (http, console) = super::http::scim_and_console_configs(&file)?;
     let ports = ControlPlanePorts {
         console: super::http::console_factory(&file)?,
+        key_files: file.keys.open_for_service(&file.data_dir).await?,
         ..ControlPlanePorts::production()
     };
     let first_login = parse_first_login(file.bootstrap)?;
@@ -169,14 +169,15 @@ fn parse_election_timeout(milliseconds: Option<u64>) -> Result<std::time::Durati
 
 /// Creates a proof of access to the control plane's keys, for inviting `id`.
 #[cfg(feature = "control-plane")]
-pub(super) fn machine_proof(data_dir: &Path, id: &PrincipalId) -> Result<String> {
-    writ_control_plane::sign_user_invitation_proof(data_dir, id, now())
+pub(super) async fn machine_proof(config: &ControlPlaneFile, id: &PrincipalId) -> Result<String> {
+    let key_files = config.keys.open(&config.data_dir).await?;
+    writ_control_plane::sign_user_invitation_proof(&config.data_dir, id, now(), &key_files)
         .map_err(|e| Failure::other(format!("could not use the control plane's keys: {e}")))
 }
 
 /// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
-pub(super) fn machine_proof(_data_dir: &Path, _id: &PrincipalId) -> Result<String> {
+pub(super) async fn machine_proof(_config: &ControlPlaneFile, _id: &PrincipalId) -> Result<String> {
     Err(missing_feature_error("control-plane"))
 }
 
@@ -197,7 +198,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
 
     // The options that can be invalid are converted first.
     let mcp = mcp_config(&file)?;
-    let vault = vault_config(&file)?;
+    let vault = file.keys.vault_config()?;
     let transport = client_transport(&file)?;
 
     let read_variable = |name: &str| std::env::var(name).ok();
@@ -216,6 +217,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         transport,
         name,
         environment,
+        key_files: file.keys.open_for_service(&file.data_dir).await?,
         data_dir: file.data_dir,
         listen: file.listen,
         host_names: file.host_names,
@@ -282,20 +284,6 @@ fn client_transport(file: &EdgeFile) -> Result<writ_edge_proxy::ClientTransport>
         proxies: proxies.map_err(|error| Failure::usage(error.to_string()))?,
         mysql_listen: file.mysql_listen.iter().map(mysql_port).collect::<Result<_>>()?,
     })
-}
-
-#[cfg(feature = "edge")]
-fn vault_config(file: &EdgeFile) -> Result<Option<writ_edge_proxy::upstream::VaultConfig>> {
-    match (file.vault_address.clone(), file.vault_token_file.clone()) {
-        (None, None) => Ok(None),
-        (Some(address), Some(token_file)) => Ok(Some(writ_edge_proxy::upstream::VaultConfig {
-            address,
-            token_file,
-            ca_file: file.vault_ca_file.clone(),
-            namespace: file.vault_namespace.clone(),
-        })),
-        _ => Err(Failure::usage("vault_address and vault_token_file must be set together")),
-    }
 }
 
 #[cfg(feature = "edge")]

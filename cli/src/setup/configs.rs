@@ -50,6 +50,7 @@ impl NewConfig {
         let mut config = Self { host_names, plane, text: header, listeners: Vec::new(), loopback };
         config.set("data_dir", layout::data_dir(name).display().to_string());
         config.set("host_names", config.host_names.clone());
+        config.text += &toml::to_string(&machine.keys).unwrap_or_default();
         config.add_plane_options(machine);
 
         // Each plane has its own metrics port, so that all of them can run on one machine.

@@ -66,6 +66,9 @@ async fn create_cluster(args: &InitArgs) -> Result<SavedLogin> {
         other_planes.iter().map(|plane| NewConfig::new(*plane, &host, &args.machine)).collect();
     check_edge_port_is_unique(&config, &other_configs, &args.machine)?;
 
+    // The service would wait for a key service that is down, so that is checked first.
+    args.machine.keys.open(&super::layout::data_dir(Plane::ControlPlane.name())).await?;
+
     // If a later step fails, dropping `setup` removes what it has created.
     let mut setup = claim_data_dirs(&config, &other_configs)?;
     if is_all_planes {

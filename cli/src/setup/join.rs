@@ -11,7 +11,7 @@ use super::token::ClusterToken;
 use crate::args::{MachineArgs, Plane};
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::print_result;
-use crate::planes::{self, members};
+use crate::planes::{self, EdgeFile, LakeFile, members};
 use crate::settings::ClientSettings;
 
 /// Configures, enrolls and starts one node.
@@ -118,14 +118,15 @@ pub(super) async fn write_config_and_enroll(
 
     // A control-plane node joins the Raft cluster as a member. An edge (proxy) or a lake (audit
     // server) instead exchanges the token for a certificate, below.
-    let kind = match plane {
+    let (kind, keys) = match plane {
         Plane::ControlPlane => return join_control_plane(&config_file, token, &ca_pem).await,
-        Plane::Edge => v1::NodeKind::Edge,
-        Plane::Lake => v1::NodeKind::Lake,
+        Plane::Edge => (v1::NodeKind::Edge, planes::load::<EdgeFile>(&config_file)?.keys),
+        Plane::Lake => (v1::NodeKind::Lake, planes::load::<LakeFile>(&config_file)?.keys),
     };
 
     let data_dir = layout::data_dir(plane.name());
     let node = NodeConfig {
+        key_files: keys.open(&data_dir).await?,
         kind,
         name,
         environment: token.environment.parse().ok(),

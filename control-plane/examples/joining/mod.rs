@@ -30,10 +30,14 @@ pub(crate) async fn join(
     address: String,
 ) -> Result<u64> {
     let mut cluster = ClusterServiceClient::new(channel);
-    let proof = sign_node_invitation_proof(first, (ControlPlanePorts::production().clock)())?;
+    let proof = sign_node_invitation_proof(
+        first,
+        (ControlPlanePorts::production().clock)(),
+        &writ_node::KeyFiles::PLAIN,
+    )?;
     let invited =
         cluster.invite_node(with_token(&proof, v1::InviteNodeRequest::default())?).await?;
-    let joining = PendingJoin::new(dir)?;
+    let joining = PendingJoin::new(dir, &writ_node::KeyFiles::PLAIN)?;
     let reply = cluster
         .join_cluster(joining.build_request(&invited.into_inner().join_token, address))
         .await?;

@@ -228,6 +228,7 @@ async fn populate_edge(
         ca_file: dir.join("ca.pem"),
         join_token: Some(join_token),
         data_dir: dir.join("edge-1"),
+        key_files: writ_node::KeyFiles::PLAIN,
     };
 
     let channel = enroll_or_load(&node).await?.channel(url, PeerRole::ControlPlane)?;

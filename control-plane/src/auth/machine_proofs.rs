@@ -5,8 +5,8 @@ use std::path::Path;
 use tonic::metadata::MetadataMap;
 use writ_model::{PrincipalId, Timestamp};
 use writ_node::directory::{self, DirectoryKind};
-use writ_node::key_proof;
 use writ_node::key_proof::ProofPurpose;
+use writ_node::{KeyFiles, key_proof};
 
 use crate::auth::caller::bearer_token;
 use crate::pki::key_files::load_token_key;
@@ -23,25 +23,38 @@ pub fn sign_user_invitation_proof(
     data_dir: &Path,
     invited: &PrincipalId,
     now: Timestamp,
+    files: &KeyFiles,
 ) -> Result<String, StartError> {
-    sign_proof(data_dir, ProofPurpose::ControlPlaneMachine, invited, now)
+    sign_proof(data_dir, ProofPurpose::ControlPlaneMachine, invited, now, files)
 }
 
 /// Returns a proof of access to the keys that authorizes reading the whole log for a backup. Anyone
 /// who can read the keys could read the log anyway.
-pub fn sign_backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    sign_proof(data_dir, ProofPurpose::Backup, &PLACEHOLDER_PRINCIPAL.parse()?, now)
+pub fn sign_backup_proof(
+    data_dir: &Path,
+    now: Timestamp,
+    files: &KeyFiles,
+) -> Result<String, StartError> {
+    sign_proof(data_dir, ProofPurpose::Backup, &PLACEHOLDER_PRINCIPAL.parse()?, now, files)
 }
 
 /// Returns a proof of access to the keys that authorizes inviting another node. That node receives
 /// the keys, which the caller could copy anyway.
-pub fn sign_node_invitation_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    sign_proof(data_dir, ProofPurpose::NodeInvitation, &PLACEHOLDER_PRINCIPAL.parse()?, now)
+pub fn sign_node_invitation_proof(
+    data_dir: &Path,
+    now: Timestamp,
+    files: &KeyFiles,
+) -> Result<String, StartError> {
+    sign_proof(data_dir, ProofPurpose::NodeInvitation, &PLACEHOLDER_PRINCIPAL.parse()?, now, files)
 }
 
 /// Returns a proof of access to the keys that authorizes turning off the two-administrator rule.
-pub fn sign_admin_recovery_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    sign_proof(data_dir, ProofPurpose::Recovery, &PLACEHOLDER_PRINCIPAL.parse()?, now)
+pub fn sign_admin_recovery_proof(
+    data_dir: &Path,
+    now: Timestamp,
+    files: &KeyFiles,
+) -> Result<String, StartError> {
+    sign_proof(data_dir, ProofPurpose::Recovery, &PLACEHOLDER_PRINCIPAL.parse()?, now, files)
 }
 
 fn sign_proof(
@@ -49,9 +62,10 @@ fn sign_proof(
     purpose: ProofPurpose,
     subject: &PrincipalId,
     now: Timestamp,
+    files: &KeyFiles,
 ) -> Result<String, StartError> {
     directory::check_format(data_dir, DirectoryKind::Server)?;
-    let key = load_token_key(&data_dir.join("keys"))?;
+    let key = load_token_key(&data_dir.join("keys"), files)?;
     Ok(key_proof::sign(purpose, subject, now, &key.id, key.pkcs8.expose())?)
 }
 

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use writ_control_core::{ChainLinks, EventReadError};
 use writ_model::EventSeq;
-use writ_node::NodeError;
 use writ_node::atomic_file::{self, FileAccess, PendingFile};
+use writ_node::{KeyFiles, NodeError};
 
 use crate::pki::key_files::{KeysError, write_owner_only_file};
 use crate::raft::StoreError;
@@ -31,6 +31,9 @@ pub use restore::{RestoreSummary, restore};
 const KEYS_DIR: &str = "keys";
 /// The file in the key directory that holds the public key that backups are encrypted to.
 const RECOVERY_PUBLIC_KEY_FILE: &str = "recovery.pub";
+
+/// The files in the key directory that hold no secret, and so are never encrypted.
+const PUBLIC_KEY_FILES: &[&str] = &["ca.pem", "in-use.json", RECOVERY_PUBLIC_KEY_FILE];
 
 /// An error from creating or restoring a backup. No partial result is left behind.
 #[derive(Debug, thiserror::Error)]
@@ -124,13 +127,17 @@ pub(crate) struct KeyFile {
 
 /// Returns all keys under `data_dir`, encrypted to `recipient`, for a node that joins the control
 /// plane.
-pub(crate) fn encrypt_keys(data_dir: &Path, recipient: &str) -> Result<Vec<u8>, String> {
+pub(crate) fn encrypt_keys(
+    data_dir: &Path,
+    recipient: &str,
+    key_files: &KeyFiles,
+) -> Result<Vec<u8>, String> {
     let recipient = RecoveryPublicKey::from_hex(recipient)
         .ok_or("the public key to encrypt the keys to is invalid")?;
     // The new node's backups use the same recovery key.
     let known = load_recovery_public_key(data_dir);
-    let mut keys =
-        read_key_files(data_dir, &known.unwrap_or(recipient)).map_err(|e| e.to_string())?;
+    let mut keys = read_key_files(data_dir, &known.unwrap_or(recipient), key_files)
+        .map_err(|e| e.to_string())?;
     keys.retain(|file| file.name != RECOVERY_PUBLIC_KEY_FILE || known.is_some());
     let mut sealed = Vec::new();
     let sealer = PartSealer::new(&mut sealed, &recipient);
@@ -147,10 +154,12 @@ pub(crate) fn decrypt_keys(key: &RecoveryKey, sealed: &[u8]) -> Result<Vec<KeyFi
     Ok(keys)
 }
 
-/// Reads all key files under `data_dir`, with `recipient` as the public recovery key.
+/// Reads all key files under `data_dir`, with `recipient` as the public recovery key. They are decrypted,
+/// because the node that receives them may have another wrapping key.
 fn read_key_files(
     data_dir: &Path,
     recipient: &RecoveryPublicKey,
+    key_files: &KeyFiles,
 ) -> Result<Vec<KeyFile>, KeysError> {
     let dir = data_dir.join(KEYS_DIR);
 
@@ -169,7 +178,7 @@ fn read_key_files(
             continue;
         }
 
-        let bytes = fs::read(&path).map_err(key_file_error(&path))?;
+        let bytes = key_files.read(&path).map_err(key_file_error(&path))?;
         files.push(KeyFile { name: name.to_owned(), bytes });
     }
 
@@ -217,7 +226,12 @@ impl BackupWriter {
     ///
     /// A backup is encrypted to the public half of a recovery key, whose private half is needed to
     /// restore it. The previous backup's key is reused, unless `renewed` is true or there is none.
-    pub fn begin(path: &Path, data_dir: &Path, renewed: bool) -> Result<Self, BackupError> {
+    pub fn begin(
+        path: &Path,
+        data_dir: &Path,
+        renewed: bool,
+        key_files: &KeyFiles,
+    ) -> Result<Self, BackupError> {
         // A dangling symlink also counts as existing.
         if path.symlink_metadata().is_ok() {
             return Err(BackupError::Exists(path.to_owned()));
@@ -236,7 +250,7 @@ impl BackupWriter {
             }
         };
 
-        let keys = read_key_files(data_dir, &public_key)?;
+        let keys = read_key_files(data_dir, &public_key, key_files)?;
         let file = PendingFile::create(atomic_file::directory_of(path), FileAccess::Private);
         let file = file.map_err(|error| failed(error.into()))?;
         let sealer = PartSealer::new(BufWriter::new(file), &public_key).map_err(failed)?;

@@ -11,16 +11,18 @@ use writ_control_core::{
     ActorName, ChainLinks, Command, ControlState, Submission, chain_events, decide, fleet,
 };
 use writ_model::{Epoch, EventSeq, Timestamp};
+use writ_node::KeyFiles;
 use writ_node::directory::{self, DirectoryKind, FORMAT_FILE};
+use writ_node::secrets::key_files::DATA_KEY_FILE;
 use writ_node::{atomic_file, ensure_private_directory};
 
 use super::file_format::PartOpener;
 use super::lake_recovery::{LogEnd, recover_events};
 use super::{
-    BackupError, BackupPart, KEYS_DIR, KeyFile, LakeEndpoint, RecoveryKey, SealError,
-    UnprovenEvents,
+    BackupError, BackupPart, KEYS_DIR, KeyFile, LakeEndpoint, PUBLIC_KEY_FILES, RecoveryKey,
+    SealError, UnprovenEvents,
 };
-use crate::pki::key_files::write_owner_only_file;
+use crate::pki::key_files::write_key_file;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::ports::ControlPlanePorts;
 use crate::raft::member_identity::MemberIdentity;
@@ -71,7 +73,7 @@ fn remove_path(path: &Path) -> io::Result<()> {
 
 /// Returns true if an entry of this name may be in a data directory that counts as empty.
 fn holds_no_data(name: &str) -> bool {
-    [RESTORE_MARKER_FILE, FORMAT_FILE, LOST_AND_FOUND].contains(&name)
+    [RESTORE_MARKER_FILE, FORMAT_FILE, DATA_KEY_FILE, LOST_AND_FOUND].contains(&name)
         || atomic_file::is_temporary(name)
 }
 
@@ -133,16 +135,18 @@ impl ClaimedDataDir {
         File::open(&self.dir)?.sync_all()
     }
 
-    pub(crate) fn write_keys(&self, keys: &[KeyFile]) -> Result<(), BackupError> {
+    pub(crate) fn write_keys(&self, keys: &[KeyFile], files: &KeyFiles) -> Result<(), BackupError> {
         let dir = self.dir.join(KEYS_DIR);
         ensure_private_directory(&dir).map_err(io_error_at(&dir))?;
         for KeyFile { name, bytes } in keys {
+            let files =
+                if PUBLIC_KEY_FILES.contains(&name.as_str()) { &KeyFiles::PLAIN } else { files };
             let mut parts = Path::new(name).components();
             let (Some(Component::Normal(name)), None) = (parts.next(), parts.next()) else {
                 let source = io::Error::new(ErrorKind::InvalidData, "invalid key file name");
                 return Err(BackupError::File { path: dir.join(name), source });
             };
-            write_owner_only_file(&dir.join(name), bytes)?;
+            write_key_file(&dir.join(name), bytes, files)?;
         }
         Ok(())
     }
@@ -212,7 +216,7 @@ pub async fn restore(
 
     // If an error drops `target` before `finish`, it empties the directory again.
     let target = ClaimedDataDir::claim(data_dir)?;
-    target.write_keys(&key_files)?;
+    target.write_keys(&key_files, &ports.key_files)?;
 
     let log_dir = data_dir.join(LOG_DIR);
     let store = Arc::new(RaftStore::open(&log_dir, Durability::Synced)?);
@@ -225,8 +229,12 @@ pub async fn restore(
 
     // The keys and the log must belong to the same cluster.
     let now = (ports.clock)();
-    let keys =
-        Arc::new(ControlPlaneKeys::load_or_generate(&data_dir.join(KEYS_DIR), now, &ports.random)?);
+    let keys = Arc::new(ControlPlaneKeys::load_or_generate(
+        &data_dir.join(KEYS_DIR),
+        now,
+        &ports.random,
+        &ports.key_files,
+    )?);
     if !keys.has_token_key_in_log(&state) {
         return Err(BackupError::ForeignKeys(path.to_owned()));
     }

@@ -1,6 +1,7 @@
 //! The live status of edges and lakes, as they report it. It is kept in memory only, because the
 //! nodes report it repeatedly.
 
+pub(crate) mod crypto_modules;
 pub(crate) mod edge_connections;
 pub(crate) mod query_relay;
 pub(crate) mod revocations;
@@ -57,6 +58,7 @@ struct ProcessReport {
     heartbeat: v1::EdgeHeartbeat,
     last_seen: Timestamp,
     software_version: String,
+    crypto_module: String,
     key_version: u64,
     clock_ahead_ms: i64,
 }
@@ -131,6 +133,7 @@ impl ProcessReport {
             },
             last_seen: self.last_seen.max(newer.last_seen),
             software_version: newer.software_version.clone(),
+            crypto_module: newer.crypto_module.clone(),
             key_version: self.key_version.min(newer.key_version),
             clock_ahead_ms: newer.clock_ahead_ms,
         }
@@ -426,6 +429,7 @@ impl FleetTracker {
                 last_seen_micros: report.last_seen.0,
                 certificate_expires_at_micros: node.certificate_expires_at.0,
                 software_version: report.software_version,
+                crypto_module: report.crypto_module,
                 draining: report.heartbeat.draining,
                 drained_by: drain.map(|drain| drain.started_by.to_string()).unwrap_or_default(),
                 drain_reason: drain.map(|drain| drain.reason.clone()).unwrap_or_default(),
@@ -462,6 +466,7 @@ impl NodeReporter<'_> {
     pub(crate) fn record_hello(&self, hello: v1::EdgeHello, now: Timestamp) {
         let v1::EdgeHello {
             software_version,
+            crypto_module,
             epoch,
             signed_epoch: _,
             can_upload_config: _,
@@ -469,6 +474,7 @@ impl NodeReporter<'_> {
         } = hello;
         self.update_report(now, |report| {
             report.software_version = truncate_reason(&software_version);
+            report.crypto_module = crypto_modules::sanitize(&crypto_module);
             report.acknowledged_epoch = epoch;
             report.key_version = key_version;
         });

@@ -216,6 +216,7 @@ impl Subscription {
     async fn handle_hello(&mut self, hello: &v1::EdgeHello) {
         let v1::EdgeHello {
             software_version: _,
+            crypto_module: _,
             epoch,
             signed_epoch,
             can_upload_config,

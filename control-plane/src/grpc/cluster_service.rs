@@ -222,8 +222,8 @@ impl ClusterService for ClusterHandler {
             if is_token_valid { None } else { Some(self.retry_join(join.clone()).await?) };
 
         // Encrypt the keys first, so that a failure here does not consume the token.
-        let keys =
-            backup::encrypt_keys(&self.local.data_dir, &recipient).map_err(invalid_argument)?;
+        let keys = backup::encrypt_keys(&self.local.data_dir, &recipient, &self.keys.files)
+            .map_err(invalid_argument)?;
 
         // The Raft log may lack early events, so purge it to make the new node receive a snapshot.
         raft::snapshot_and_purge(self.leader.raft()).await.map_err(Status::unavailable)?;

@@ -47,6 +47,7 @@ impl AdminHandler {
                 entries_behind: lag,
                 clock_ahead_ms,
                 level,
+                crypto_module: crate::fleet::crypto_modules::of_member(&self.leader, id),
             });
         }
 

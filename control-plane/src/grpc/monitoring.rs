@@ -130,20 +130,20 @@ impl MonitoringService for MonitoringRpcs {
         // repeat the whole request, so it cannot get digests for other values without a record.
         self.submit(&caller, MonitoringCommand::RecordSearch { search, reason }).await?;
 
-        // Each environment has its own key, so the values get one set of digests for each.
+        // Each environment has its own key, and a new one after each key rotation.
         let state = self.0.leader.state();
         let keys = self.0.keys.current_key_set();
         let mut environments = Vec::new();
         for environment in state.searchable_environments(caller.id()) {
-            let key = DigestKey::new(keys.password_sealer.disclosure_key(environment).expose());
             let mut digests = Vec::new();
-            for value in &values {
-                let Some(digest) = key.digest(value, &mut String::new()) else {
-                    return Err(invalid_argument(
-                        "a value is empty, or has only zeros and punctuation",
-                    ));
-                };
-                digests.push(digest.to_string());
+            for key in keys.all_disclosure_keys(environment) {
+                let key = DigestKey::new(key.expose());
+                for value in &values {
+                    let digest = key.digest(value, &mut String::new()).ok_or_else(|| {
+                        invalid_argument("a value is empty, or has only zeros and punctuation")
+                    })?;
+                    digests.push(digest.to_string());
+                }
             }
 
             let environment = environment.to_string();

@@ -31,6 +31,7 @@ pub struct PendingJoin {
     key: RecoveryKey,
     data_dir: PathBuf,
     target: ClaimedDataDir,
+    key_files: writ_node::KeyFiles,
 }
 
 impl std::fmt::Debug for PendingJoin {
@@ -42,9 +43,14 @@ impl std::fmt::Debug for PendingJoin {
 impl PendingJoin {
     /// Claims `data_dir`, which must be empty, and generates the key pair that receives the keys.
     /// Dropping the result before the join finishes leaves the directory empty.
-    pub fn new(data_dir: &Path) -> Result<Self, JoinError> {
+    pub fn new(data_dir: &Path, key_files: &writ_node::KeyFiles) -> Result<Self, JoinError> {
         let target = ClaimedDataDir::claim(data_dir)?;
-        Ok(Self { key: RecoveryKey::generate()?, data_dir: data_dir.to_owned(), target })
+        Ok(Self {
+            key: RecoveryKey::generate()?,
+            data_dir: data_dir.to_owned(),
+            target,
+            key_files: key_files.clone(),
+        })
     }
 
     /// Builds the join request. `address` is the `host:port` at which the other nodes reach this
@@ -57,9 +63,9 @@ impl PendingJoin {
 
     /// Writes the keys and the node's identity into the data directory. Returns the node's id.
     pub fn save_keys_and_identity(self, reply: &v1::JoinClusterReply) -> Result<u64, JoinError> {
-        let Self { key, data_dir, target } = self;
+        let Self { key, data_dir, target, key_files } = self;
         let v1::JoinClusterReply { id, log, founder_id, keys } = reply;
-        target.write_keys(&decrypt_keys(&key, keys)?)?;
+        target.write_keys(&decrypt_keys(&key, keys)?, &key_files)?;
         let store = RaftStore::open(&data_dir.join(ClaimedDataDir::LOG_DIR), Durability::Synced);
         let store = store.map_err(BackupError::Store)?;
         let own = MemberIdentity { id: *id, log: log.clone(), founder_id: *founder_id };

@@ -1,4 +1,5 @@
-//! The control plane's private keys on disk. The files are readable only by their owner.
+//! The control plane's private keys on disk. The files are readable only by their owner. Those with a
+//! secret are encrypted if the node has a wrapping key.
 //!
 //! | File | Content |
 //! |---|---|
@@ -17,8 +18,8 @@ use writ_control_core::EventHash;
 use writ_model::config::TokenKey;
 use writ_model::crypto::Sha256;
 use writ_model::{Secret, Timestamp};
-use writ_node::atomic_file;
 use writ_node::atomic_file::FileAccess;
+use writ_node::{KeyFiles, atomic_file};
 
 use crate::ids::RandomSource;
 use crate::pki::ca::{CaError, CertificateAuthority};
@@ -130,7 +131,8 @@ pub(super) struct KeysInUse {
 impl KeysInUse {
     pub(super) fn load(dir: &Path) -> Result<Self, KeysError> {
         let path = dir.join(KEYS_IN_USE_FILE);
-        read_if_exists(&path)?.map_or_else(|| Ok(Self::default()), |bytes| parse(&path, &bytes))
+        let stored = read_key_file(&path, &KeyFiles::PLAIN)?;
+        stored.map_or_else(|| Ok(Self::default()), |bytes| parse(&path, &bytes))
     }
 
     pub(super) fn save(&self, dir: &Path) -> Result<(), KeysError> {
@@ -186,6 +188,7 @@ impl KeyGeneration {
         dir: &Path,
         now: Timestamp,
         random: &RandomSource,
+        files: &KeyFiles,
     ) -> Result<Vec<Self>, KeysError> {
         let failed = |source| KeysError::File { path: dir.to_owned(), source };
         fs::DirBuilder::new()
@@ -199,11 +202,12 @@ impl KeyGeneration {
             let path = entry.map_err(failed)?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             if name.starts_with("token-") && path.extension().is_some_and(|end| end == "json") {
-                all.push(Self::parse(&path, &read_if_exists(&path)?.unwrap_or_default(), random)?);
+                let stored = read_key_file(&path, files)?.unwrap_or_default();
+                all.push(Self::parse(&path, &stored, random)?);
             }
         }
 
-        all.push(Self::load_or_create_first(dir, now, random)?);
+        all.push(Self::load_or_create_first(dir, now, random, files)?);
         Ok(all)
     }
 
@@ -212,11 +216,12 @@ impl KeyGeneration {
         dir: &Path,
         now: Timestamp,
         random: &RandomSource,
+        files: &KeyFiles,
     ) -> Result<Self, KeysError> {
         let key_path = dir.join("ca.key");
         let certificate_path = dir.join("ca.pem");
-        let stored_certificate = read_if_exists(&certificate_path)?;
-        let stored_key = read_if_exists(&key_path)?;
+        let stored_certificate = read_key_file(&certificate_path, files)?;
+        let stored_key = read_key_file(&key_path, files)?;
 
         // The CA needs both files. A certificate whose key is lost cannot be replaced silently.
         let (certificate, key) = match (stored_certificate, stored_key) {
@@ -229,7 +234,7 @@ impl KeyGeneration {
             // The certificate is written last: a key without one was never used.
             (None, _) => {
                 let (certificate, key) = CertificateAuthority::generate(CA_NAME, now)?;
-                write_owner_only_file(&key_path, key.as_bytes())?;
+                write_key_file(&key_path, key.as_bytes(), files)?;
                 write_owner_only_file(&certificate_path, certificate.as_bytes())?;
                 (certificate, key)
             }
@@ -238,10 +243,10 @@ impl KeyGeneration {
         let ca = CertificateAuthority::load(&certificate, &key, random.clone())?;
 
         // The other keys are independent of each other, and each is created if it is missing.
-        let encryption_seed = load_or_create_seed(dir, "encryption", random)?;
+        let encryption_seed = load_or_create_seed(dir, "encryption", random, files)?;
         let encryption_seed = Secret::new(encryption_seed);
-        let token = load_or_create_key(dir, "token", random)?;
-        let config = load_or_create_key(dir, "config", random)?;
+        let token = load_or_create_key(dir, "token", random, files)?;
+        let config = load_or_create_key(dir, "config", random, files)?;
         Ok(Self { ca, encryption_seed, token, config })
     }
 }
@@ -257,12 +262,13 @@ pub(crate) fn write_owner_only_file(path: &Path, bytes: &[u8]) -> Result<(), Key
         .map_err(|source| KeysError::File { path: path.to_owned(), source })
 }
 
-fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>, KeysError> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(KeysError::File { path: path.to_owned(), source }),
-    }
+/// Atomically writes a file that holds a secret.
+pub(crate) fn write_key_file(path: &Path, bytes: &[u8], files: &KeyFiles) -> Result<(), KeysError> {
+    files.write(path, bytes).map_err(|source| KeysError::File { path: path.to_owned(), source })
+}
+
+fn read_key_file(path: &Path, files: &KeyFiles) -> Result<Option<Vec<u8>>, KeysError> {
+    files.read_if_exists(path).map_err(|source| KeysError::File { path: path.to_owned(), source })
 }
 
 fn decode_utf8(path: &Path, bytes: Vec<u8>) -> Result<String, KeysError> {
@@ -273,8 +279,8 @@ fn seed_file_path(dir: &Path, purpose: &str) -> PathBuf {
     dir.join(format!("{purpose}.seed"))
 }
 
-fn read_seed(path: &Path) -> Result<Option<KeySeed>, KeysError> {
-    let Some(text) = read_if_exists(path)? else { return Ok(None) };
+fn read_seed(path: &Path, files: &KeyFiles) -> Result<Option<KeySeed>, KeysError> {
+    let Some(text) = read_key_file(path, files)? else { return Ok(None) };
     let mut seed = KeySeed::default();
     hex::decode_to_slice(text.trim_ascii(), &mut seed)
         .map_err(|_| KeysError::Damaged(path.to_owned()))?;
@@ -296,13 +302,14 @@ fn load_or_create_seed(
     dir: &Path,
     purpose: &str,
     random: &RandomSource,
+    files: &KeyFiles,
 ) -> Result<KeySeed, KeysError> {
     let path = seed_file_path(dir, purpose);
-    if let Some(seed) = read_seed(&path)? {
+    if let Some(seed) = read_seed(&path, files)? {
         return Ok(seed);
     }
     let seed = new_seed(random);
-    write_owner_only_file(&path, hex::encode(seed).as_bytes())?;
+    write_key_file(&path, hex::encode(seed).as_bytes(), files)?;
     Ok(seed)
 }
 
@@ -311,22 +318,23 @@ fn load_or_create_key(
     dir: &Path,
     purpose: &str,
     random: &RandomSource,
+    files: &KeyFiles,
 ) -> Result<SigningKey, KeysError> {
     SigningKey::new(
         purpose,
-        &load_or_create_seed(dir, purpose, random)?,
+        &load_or_create_seed(dir, purpose, random, files)?,
         &seed_file_path(dir, purpose),
     )
 }
 
 /// Loads the current token-signing key. Fails if no control plane has generated it yet.
-pub(crate) fn load_token_key(dir: &Path) -> Result<SigningKey, KeysError> {
+pub(crate) fn load_token_key(dir: &Path, files: &KeyFiles) -> Result<SigningKey, KeysError> {
     let (path, seed) = match KeysInUse::load(dir)?.current {
-        None => (seed_file_path(dir, "token"), read_seed(&seed_file_path(dir, "token"))?),
+        None => (seed_file_path(dir, "token"), read_seed(&seed_file_path(dir, "token"), files)?),
         Some(id) => {
             let path = key_generation_path(dir, &id);
             let stored =
-                read_if_exists(&path)?.map(|bytes| parse::<StoredGeneration>(&path, &bytes));
+                read_key_file(&path, files)?.map(|bytes| parse::<StoredGeneration>(&path, &bytes));
             (path, stored.transpose()?.map(|stored| stored.token_seed))
         }
     };

@@ -12,15 +12,16 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 use writ_control_core::ControlState;
-use writ_model::crypto::Sha256;
-use writ_model::{Secret, Timestamp};
+use writ_model::crypto::{SHA256_BYTES, Sha256};
+use writ_model::{EnvironmentName, Secret, Timestamp};
+use writ_node::KeyFiles;
 
 use crate::ids::{IdGenerator, REQUEST, RandomSource, RequestId};
 use crate::pki::ca::{CaError, CertificateSubject};
 use crate::pki::key_files::{
-    KeyGeneration, KeysError, KeysInUse, SigningKey, key_generation_path, write_owner_only_file,
+    KeyGeneration, KeysError, KeysInUse, SigningKey, key_generation_path, write_key_file,
 };
-use crate::pki::sealing::PasswordSealer;
+use crate::pki::sealing::{PasswordSealer, disclosure_key};
 use crate::pki::value_sealer::ValueSealer;
 
 /// The keys of a node at one step of a rotation.
@@ -148,6 +149,31 @@ impl KeySet {
         &overlapping.find(|keys| keys.config.id == id).unwrap_or(&self.current).config
     }
 
+    /// Returns the key with which the edges of `environment` digest disclosed values in `state`.
+    ///
+    /// The log names the generation, so that every node puts the same key into an epoch, even if it has not
+    /// switched its own keys yet.
+    pub(crate) fn disclosure_key(
+        &self,
+        state: &ControlState,
+        environment: &EnvironmentName,
+    ) -> Secret<[u8; SHA256_BYTES]> {
+        let generation = match &state.log.keys.current {
+            Some(id) => self.generations.iter().find(|keys| keys.token.id == *id),
+            None => self.generations.last(),
+        };
+        disclosure_key(generation.unwrap_or(&self.current).encryption_seed.expose(), environment)
+    }
+
+    /// Returns the disclosure key of each generation. A search needs all of them, to find older digests.
+    pub(crate) fn all_disclosure_keys(
+        &self,
+        environment: &EnvironmentName,
+    ) -> Vec<Secret<[u8; SHA256_BYTES]>> {
+        let seeds = encryption_seeds(self.generations.iter());
+        seeds.into_iter().map(|seed| disclosure_key(seed, environment)).collect()
+    }
+
     /// Returns the token key with this id, of any generation.
     pub(crate) fn token_key(&self, id: &str) -> Option<&SigningKey> {
         self.generations.iter().map(|keys| &keys.token).find(|key| key.id == id)
@@ -160,6 +186,8 @@ pub(crate) struct ControlPlaneKeys {
     /// Serializes changes, each of which writes files and then replaces `set`.
     change_lock: Mutex<()>,
     dir: PathBuf,
+    /// The access to the files in `dir`.
+    pub(crate) files: KeyFiles,
     random: RandomSource,
 }
 
@@ -169,12 +197,15 @@ impl ControlPlaneKeys {
         dir: &Path,
         now: Timestamp,
         random: &RandomSource,
+        files: &KeyFiles,
     ) -> Result<Self, KeysError> {
-        let all = KeyGeneration::load_all(dir, now, random)?.into_iter().map(Arc::new).collect();
+        let all =
+            KeyGeneration::load_all(dir, now, random, files)?.into_iter().map(Arc::new).collect();
         Ok(Self {
             set: watch::Sender::new(Arc::new(KeySet::new(KeysInUse::load(dir)?, all)?)),
             change_lock: Mutex::default(),
             dir: dir.to_owned(),
+            files: files.clone(),
             random: random.clone(),
         })
     }
@@ -233,7 +264,7 @@ impl ControlPlaneKeys {
         let _changing = self.change_lock.lock();
         let keys = Arc::new(self.parse_key_generation(stored)?);
         let before = self.current_key_set();
-        write_owner_only_file(&key_generation_path(&self.dir, &keys.token.id), stored)?;
+        write_key_file(&key_generation_path(&self.dir, &keys.token.id), stored, &self.files)?;
         let in_use = KeysInUse { staged: Some(keys.token.id.clone()), ..before.in_use.clone() };
         self.replace_key_set(
             in_use,

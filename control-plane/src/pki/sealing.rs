@@ -18,11 +18,19 @@ const DISCLOSURE_KDF_LABEL: &[u8] = b"writ vault: disclosure index";
 pub(crate) struct PasswordSealer {
     keys: SealingKeys,
     mock_salts: Secret<[u8; KEY_BYTES]>,
-    disclosures: Secret<[u8; KEY_BYTES]>,
 }
 
 fn derive_key(seed: &[u8], purpose: &[u8]) -> [u8; KEY_BYTES] {
     hmac_sha256(seed, &[purpose])
+}
+
+/// Derives the key of an environment's disclosure index. The edges of another environment cannot compute it.
+pub(super) fn disclosure_key(
+    seed: &[u8],
+    environment: &EnvironmentName,
+) -> Secret<[u8; KEY_BYTES]> {
+    let secret = derive_key(seed, DISCLOSURE_KDF_LABEL);
+    Secret::new(derive_key(&secret, environment.as_str().as_bytes()))
 }
 
 /// AES-256-GCM keys for one purpose. The first key encrypts, and any of them decrypts.
@@ -69,15 +77,8 @@ impl PasswordSealer {
     /// The first of `seeds` encrypts, and all of them decrypt. The last one must never change.
     pub(crate) fn new(seeds: &[&[u8]]) -> Result<Self, Unspecified> {
         let first_seed = seeds.last().ok_or(Unspecified)?;
-        let [mock_salts, disclosures] = [MOCK_SALT_KDF_LABEL, DISCLOSURE_KDF_LABEL]
-            .map(|it| Secret::new(derive_key(first_seed, it)));
-        Ok(Self { keys: SealingKeys::new(seeds, PASSWORD_KDF_LABEL)?, mock_salts, disclosures })
-    }
-
-    /// Returns the key of an environment's disclosure index. The edges of another environment cannot compute it. A key
-    /// rotation does not change it, because older digests must stay searchable.
-    pub(crate) fn disclosure_key(&self, environment: &EnvironmentName) -> Secret<[u8; KEY_BYTES]> {
-        Secret::new(derive_key(self.disclosures.expose(), environment.as_str().as_bytes()))
+        let mock_salts = Secret::new(derive_key(first_seed, MOCK_SALT_KDF_LABEL));
+        Ok(Self { keys: SealingKeys::new(seeds, PASSWORD_KDF_LABEL)?, mock_salts })
     }
 
     /// Returns the secret from which mock salts are derived. A key rotation does not change it,

@@ -426,7 +426,8 @@ fn add_edge_secrets(
     state: &ControlState,
     environment: &EnvironmentName,
 ) {
-    let sealer = &keys.current_key_set().password_sealer;
+    let keys = keys.current_key_set();
+    let sealer = &keys.password_sealer;
 
     // Edges receive the password verifiers of their own environment only.
     let applies_here = |passwords: &ServicePasswords| {
@@ -449,7 +450,7 @@ fn add_edge_secrets(
     config.disclosure_index = if settings.tags.is_empty() {
         None
     } else {
-        Some(DisclosureIndex { settings, key: sealer.disclosure_key(environment) })
+        Some(DisclosureIndex { settings, key: keys.disclosure_key(state, environment) })
     };
 }
 

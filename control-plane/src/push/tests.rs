@@ -44,8 +44,13 @@ impl World {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let random = ControlPlanePorts::production().random;
-        let keys = ControlPlaneKeys::load_or_generate(&dir.path().join("keys"), NOW, &random)
-            .expect("keys");
+        let keys = ControlPlaneKeys::load_or_generate(
+            &dir.path().join("keys"),
+            NOW,
+            &random,
+            &writ_node::KeyFiles::PLAIN,
+        )
+        .expect("keys");
         let mut world = Self { keys: Arc::new(keys), state: ControlState::default(), _dir: dir };
         let cluster = "c".to_owned();
         let admin = person("user:admin");

@@ -113,19 +113,20 @@ impl PeerNetwork {
         Some(reply.map(Response::into_inner))
     }
 
-    /// Opens both connections to a node, and returns its feature level and clock offset.
+    /// Opens both connections to a node, and returns its feature level and clock offset with its whole reply.
     pub(super) async fn fetch_peer_report(
         &self,
         id: u64,
         address: &str,
-    ) -> Option<(PeerReport, Timestamp)> {
+    ) -> Option<(PeerReport, v1::ProbeReply)> {
         let sent_at = (self.connector.clock)();
         let ask = |load| self.probe(id, address, load, PROBE_TIMEOUT);
         let (held, _) = tokio::join!(ask(TrafficClass::Small), ask(TrafficClass::Large));
-        let v1::ProbeReply { level, now_micros, last_backup_micros, .. } = held?.ok()?;
+        let reply = held?.ok()?;
+        let received_at = (self.connector.clock)();
         let report =
-            PeerReport::new(level, Timestamp(now_micros), sent_at, (self.connector.clock)());
-        Some((report, Timestamp(last_backup_micros)))
+            PeerReport::new(reply.level, Timestamp(reply.now_micros), sent_at, received_at);
+        Some((report, reply))
     }
 
     /// Returns true if a probe fails promptly, as when the machine refuses the connection. A slow

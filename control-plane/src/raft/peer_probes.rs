@@ -31,8 +31,9 @@ pub(super) async fn probe_peers(
         let view = ClusterView::from_raft(&raft, &tracker);
         let peers = || view.nodes.iter().filter(|(id, _)| **id != view.own_id);
         let probes = peers().map(async |(id, address)| {
-            let (report, last_backup) = network.fetch_peer_report(*id, address).await?;
-            tracker.record_backup(last_backup);
+            let (report, reply) = network.fetch_peer_report(*id, address).await?;
+            tracker.record_backup(writ_model::Timestamp(reply.last_backup_micros));
+            tracker.record_crypto_module(*id, reply.crypto_module);
             Some((*id, report))
         });
         let replies = join_all(probes).await;

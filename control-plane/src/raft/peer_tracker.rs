@@ -22,6 +22,7 @@ pub struct PeerTracker(Arc<Mutex<PeerTrackerState>>);
 struct PeerTrackerState {
     last_append: BTreeMap<u64, Instant>,
     reports: BTreeMap<u64, PeerReport>,
+    crypto_modules: BTreeMap<u64, String>,
     is_clock_skewed: bool,
     is_backing_off: bool,
     last_backup: Timestamp,
@@ -87,6 +88,15 @@ impl PeerTracker {
 
     pub(crate) fn last_report(&self, id: u64) -> PeerReport {
         self.0.lock().reports.get(&id).copied().unwrap_or_default()
+    }
+
+    pub(super) fn record_crypto_module(&self, id: u64, description: String) {
+        self.0.lock().crypto_modules.insert(id, description);
+    }
+
+    /// Returns the cryptographic module that a peer has reported, or an empty string.
+    pub(crate) fn crypto_module(&self, id: u64) -> String {
+        self.0.lock().crypto_modules.get(&id).cloned().unwrap_or_default()
     }
 
     /// Records the time of a peer's newest backup.

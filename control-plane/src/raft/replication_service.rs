@@ -199,6 +199,7 @@ impl ReplicationService for ReplicationHandler {
             event,
             hash,
             process: self.process_id.clone(),
+            crypto_module: writ_model::crypto::module_description(),
             level: LATEST_FORMAT_LEVEL,
             now_micros: (self.clock)().0,
             last_backup_micros: crate::marker_files::last_backup_time(&self.data_dir).0,

@@ -166,8 +166,13 @@ async fn store_opens_despite_a_torn_unacknowledged_write() {
 /// Returns the network of a node without peers.
 fn network(dir: &Path) -> PeerNetwork {
     let ControlPlanePorts { clock, random, .. } = ControlPlanePorts::production();
-    let keys =
-        ControlPlaneKeys::load_or_generate(&dir.join("keys"), clock(), &random).expect("keys");
+    let keys = ControlPlaneKeys::load_or_generate(
+        &dir.join("keys"),
+        clock(),
+        &random,
+        &writ_node::KeyFiles::PLAIN,
+    )
+    .expect("keys");
     let identity = MemberIdentity { id: 1, log: "one".to_owned(), founder_id: 1 };
     PeerNetwork::new(PeerConnector { keys: Arc::new(keys), clock, identity })
 }

@@ -139,23 +139,29 @@ async fn each_role_can_call_only_its_own_methods() {
 
     let dir = world.running.ca_file.parent().expect("the data directory");
     let now = ports().clock;
-    bearer("a backup", &sign_backup_proof(dir, now()).expect("a proof"), &["Backup"]).await;
+    bearer(
+        "a backup",
+        &sign_backup_proof(dir, now(), &writ_node::KeyFiles::PLAIN).expect("a proof"),
+        &["Backup"],
+    )
+    .await;
     bearer(
         "a join",
-        &sign_node_invitation_proof(dir, now()).expect("a proof"),
+        &sign_node_invitation_proof(dir, now(), &writ_node::KeyFiles::PLAIN).expect("a proof"),
         &["InviteNode PromoteNode"],
     )
     .await;
     bearer(
         "a recovery",
-        &sign_admin_recovery_proof(dir, now()).expect("a proof"),
+        &sign_admin_recovery_proof(dir, now(), &writ_node::KeyFiles::PLAIN).expect("a proof"),
         &["SetAdministratorRule"],
     )
     .await;
     let invited = "user:dba".parse().expect("an id");
     bearer(
         "an invitation",
-        &sign_user_invitation_proof(dir, &invited, now()).expect("a proof"),
+        &sign_user_invitation_proof(dir, &invited, now(), &writ_node::KeyFiles::PLAIN)
+            .expect("a proof"),
         &["Invite ConfirmLoginKey"],
     )
     .await;

@@ -36,8 +36,10 @@ pub(crate) async fn back_up_at(
     client: impl Fn(&str) -> Admin,
     file: &Path,
 ) -> (u64, Option<RecoveryKey>) {
-    let mut backup = BackupWriter::begin(file, data_dir, false).expect("begun");
-    let proof = sign_backup_proof(data_dir, (ports().clock)()).expect("the keys are there");
+    let mut backup =
+        BackupWriter::begin(file, data_dir, false, &writ_node::KeyFiles::PLAIN).expect("begun");
+    let proof = sign_backup_proof(data_dir, (ports().clock)(), &writ_node::KeyFiles::PLAIN)
+        .expect("the keys are there");
     let mut log = client(&proof).backup(v1::Empty {}).await.expect("sent").into_inner();
     let mut last = 0;
     while let Some(v1::StoredEvents { events, end }) = log.message().await.expect("sent") {
@@ -64,7 +66,9 @@ async fn backup_refuses_to_write_through_a_symlink() {
     let file = dir.path().join("a.backup");
     let theirs = dir.path().join("theirs");
     std::os::unix::fs::symlink(&theirs, &file).expect("linked");
-    let refused = BackupWriter::begin(&file, &control_dir(&world), false).expect_err("it is there");
+    let refused =
+        BackupWriter::begin(&file, &control_dir(&world), false, &writ_node::KeyFiles::PLAIN)
+            .expect_err("it is there");
     assert!(matches!(refused, BackupError::Exists(_)), "{refused}");
     assert!(!theirs.exists() && file_names(dir.path()) == ["a.backup"]);
 }
@@ -149,10 +153,14 @@ async fn failed_backup_or_restore_leaves_no_partial_files() {
     let file = kept.path().join("a.backup");
     let key = back_up(&world, &file).await.1.expect("a new key");
     assert_eq!(file_names(kept.path()), ["a.backup"], "nothing beside it");
-    let again = BackupWriter::begin(&file, &control_dir(&world), false).expect_err("it is there");
+    let again =
+        BackupWriter::begin(&file, &control_dir(&world), false, &writ_node::KeyFiles::PLAIN)
+            .expect_err("it is there");
     assert!(matches!(again, BackupError::Exists(_)), "{again}");
     let other = kept.path().join("other.backup");
-    let unfinished = BackupWriter::begin(&other, &control_dir(&world), true).expect("begun");
+    let unfinished =
+        BackupWriter::begin(&other, &control_dir(&world), true, &writ_node::KeyFiles::PLAIN)
+            .expect("begun");
     assert!(unfinished.finish(EventSeq(7)).is_err(), "events are missing");
     assert_eq!(file_names(kept.path()), ["a.backup"]);
 
@@ -190,8 +198,12 @@ async fn restore_rejects_a_backup_with_another_clusters_keys() {
     let kept = tempfile::tempdir().expect("a directory");
     let file = kept.path().join("mixed.backup");
     // The keys of one, and the log of the other.
-    let mut backup = BackupWriter::begin(&file, &control_dir(&world), false).expect("begun");
-    let proof = sign_backup_proof(&control_dir(&other), (ports().clock)()).expect("a proof");
+    let mut backup =
+        BackupWriter::begin(&file, &control_dir(&world), false, &writ_node::KeyFiles::PLAIN)
+            .expect("begun");
+    let proof =
+        sign_backup_proof(&control_dir(&other), (ports().clock)(), &writ_node::KeyFiles::PLAIN)
+            .expect("a proof");
     let mut log = other.with_token(&proof).backup(v1::Empty {}).await.expect("sent").into_inner();
     let sent = log.message().await.expect("sent").expect("events");
     backup.append_events(sent.events).expect("written");
@@ -212,11 +224,13 @@ async fn backup_requires_a_dedicated_proof_of_key_access() {
         &control_dir(&world),
         &admin,
         (ports().clock)(),
+        &writ_node::KeyFiles::PLAIN,
     );
     let proof = proof.expect("the keys are there");
     world.with_token(&proof).backup(v1::Empty {}).await.expect_err("a proof for something else");
     let proof =
-        sign_backup_proof(&control_dir(&world), (ports().clock)()).expect("the keys are there");
+        sign_backup_proof(&control_dir(&world), (ports().clock)(), &writ_node::KeyFiles::PLAIN)
+            .expect("the keys are there");
     let invite = v1::InviteRequest { principal: "service:backup".into(), valid_ms: 0 };
     world.with_token(&proof).invite(invite).await.expect_err("and this one for nothing else");
 }

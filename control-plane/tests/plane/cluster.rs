@@ -87,12 +87,14 @@ impl Clients {
         dir: &Path,
         port: u16,
     ) -> Result<(PendingJoin, v1::JoinClusterRequest, v1::JoinClusterReply), Status> {
-        let proof = sign_node_invitation_proof(its, (ports().clock)()).expect("the keys");
+        let proof = sign_node_invitation_proof(its, (ports().clock)(), &writ_node::KeyFiles::PLAIN)
+            .expect("the keys");
         let mut machine =
             ClusterServiceClient::with_interceptor(self.channel(first), bearer(&proof));
         let invited = machine.invite_node(v1::InviteNodeRequest::default()).await;
         let join_token = invited.expect("invited").into_inner().join_token;
-        let joining = PendingJoin::new(dir).expect("an empty directory");
+        let joining =
+            PendingJoin::new(dir, &writ_node::KeyFiles::PLAIN).expect("an empty directory");
         let request = joining.build_request(&join_token, format!("localhost:{port}"));
         let mut stranger = ClusterServiceClient::new(self.channel(first));
         let reply = stranger.join_cluster(with_request_id(&request)).await?.into_inner();

@@ -346,8 +346,12 @@ async fn machine_proof_recovers_admin_access_with_a_logged_invitation() {
     let world = World::new().await;
     let admin = "user:admin".parse().expect("an id");
     let data_dir = world.dir.path().join("control");
-    let proof =
-        writ_control_plane::sign_user_invitation_proof(&data_dir, &admin, (ports().clock)());
+    let proof = writ_control_plane::sign_user_invitation_proof(
+        &data_dir,
+        &admin,
+        (ports().clock)(),
+        &writ_node::KeyFiles::PLAIN,
+    );
     let mut machine = world.with_token(&proof.expect("the keys are there"));
     let invite = |who: &str| v1::InviteRequest { principal: who.into(), valid_ms: 0 };
     let invited = machine.invite(invite("user:admin")).await.expect("invited").into_inner();
@@ -362,8 +366,12 @@ async fn machine_proof_recovers_admin_access_with_a_logged_invitation() {
     let elsewhere = Machine::new().proof("user:admin", ProofPurpose::ControlPlaneMachine).proof;
     assert!(world.with_token(&elsewhere).invite(invite("user:admin")).await.is_err());
     let nowhere = tempfile::tempdir().expect("a directory");
-    let none =
-        writ_control_plane::sign_user_invitation_proof(nowhere.path(), &admin, (ports().clock)());
+    let none = writ_control_plane::sign_user_invitation_proof(
+        nowhere.path(),
+        &admin,
+        (ports().clock)(),
+        &writ_node::KeyFiles::PLAIN,
+    );
     assert!(none.is_err() && !nowhere.path().join("keys").exists(), "no key is made for it");
 }
 

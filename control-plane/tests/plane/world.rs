@@ -147,8 +147,12 @@ impl World {
 
         let data_dir = self.running.ca_file.parent().expect("the data directory");
         let user = id.parse().expect("an id");
-        let proof =
-            writ_control_plane::sign_user_invitation_proof(data_dir, &user, (ports().clock)());
+        let proof = writ_control_plane::sign_user_invitation_proof(
+            data_dir,
+            &user,
+            (ports().clock)(),
+            &writ_node::KeyFiles::PLAIN,
+        );
         let fingerprint = login.key_fingerprint.clone();
         let request = v1::ConfirmLoginKeyRequest { principal: id.to_owned(), fingerprint };
         let mut machine = self.with_token(&proof.expect("a proof"));
@@ -220,6 +224,7 @@ impl World {
             ca_file: self.running.ca_file.clone(),
             join_token: Some(self.join_token(kind, environment).await),
             data_dir: self.dir.path().join(name),
+            key_files: writ_node::KeyFiles::PLAIN,
         }
     }
 

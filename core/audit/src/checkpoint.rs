@@ -113,6 +113,10 @@ impl SignableContent for Checkpoint {
         reader.expect_end_of_input()?;
         Ok(checkpoint)
     }
+
+    fn covered_records(&self) -> u64 {
+        self.tree_size
+    }
 }
 
 impl Checkpoint {
@@ -154,16 +158,31 @@ mod tests {
     fn a_signature_covers_every_byte() {
         let key = SigningKey::from_seed(&[5; 32]).expect("seed");
         let signed = checkpoint().sign(&key);
-        assert_eq!(signed.verify(&[key.public_key()]), Ok(&checkpoint()));
+        assert_eq!(signed.verify(key.public_keys()), Ok(&checkpoint()));
         let bytes = signed.to_bytes();
         assert_eq!(SignedCheckpoint::decode(&bytes).as_ref(), Ok(&signed));
         for index in 0..bytes.len() {
             let mut flipped = bytes.clone();
             flipped[index] ^= 1;
             let accepted = SignedCheckpoint::decode(&flipped)
-                .is_ok_and(|decoded| decoded.verify(&[key.public_key()]).is_ok());
+                .is_ok_and(|decoded| decoded.verify(key.public_keys()).is_ok());
             assert!(!accepted, "byte {index} is not covered");
         }
+    }
+
+    #[test]
+    fn a_retired_key_vouches_only_for_the_records_before_its_rotation() {
+        let old = SigningKey::from_seed(&[5; 32]).expect("seed");
+        let new = SigningKey::from_seed(&[6; 32]).expect("seed");
+        let text = format!("{} {}:3", new.public_key(), old.public_key());
+        let keys: crate::CheckpointKeys = text.parse().expect("keys");
+        assert_eq!(keys.to_string(), text);
+
+        let later = Checkpoint { tree_size: 4, ..checkpoint() };
+        assert!(checkpoint().sign(&old).verify(&keys).is_ok());
+        assert!(later.clone().sign(&new).verify(&keys).is_ok());
+        let retired = SignatureError::RetiredKey(old.public_key().id());
+        assert_eq!(later.sign(&old).verify(&keys), Err(retired));
     }
 
     #[test]
@@ -171,10 +190,10 @@ mod tests {
         let key = SigningKey::from_seed(&[5; 32]).expect("seed");
         let other = SigningKey::from_seed(&[6; 32]).expect("seed");
         let mut signed = checkpoint().sign(&key);
-        let unknown = signed.verify(&[other.public_key()]).expect_err("unknown");
+        let unknown = signed.verify(other.public_keys()).expect_err("unknown");
         assert_eq!(unknown, SignatureError::UnknownKey(key.public_key().id()));
         signed.key = other.public_key().id();
-        let forged = signed.verify(&[other.public_key()]).expect_err("forged");
+        let forged = signed.verify(other.public_keys()).expect_err("forged");
         assert_eq!(forged, SignatureError::Altered(other.public_key().id()));
     }
 }

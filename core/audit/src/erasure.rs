@@ -11,7 +11,7 @@ use writ_model::ids::{EnvironmentName, PrincipalId, StatementId};
 use writ_model::time::Timestamp;
 
 use crate::disclosure::Disclosure;
-use crate::keys::{PublicKey, SigningKey};
+use crate::keys::{CheckpointKeys, SigningKey};
 use crate::record::{Record, RecordBody};
 
 /// The domain-separation prefix of a signed order.
@@ -116,12 +116,12 @@ pub struct SignedErasure {
 }
 
 impl SignedErasure {
-    /// Returns true if one of `keys` signed the order.
-    pub fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
+    /// Returns true if one of `keys` signed the order, and was not retired before its records.
+    pub fn is_signed_by(&self, keys: &CheckpointKeys) -> bool {
         let bytes = self.order.bytes_to_sign();
         let signature = hex::decode(&self.signature);
         signature.is_ok_and(|signature| {
-            keys.iter().any(|key| key.is_valid_signature(&bytes, &signature))
+            keys.valid_for(self.order.records).any(|key| key.is_valid_signature(&bytes, &signature))
         })
     }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
+use writ_model::Secret;
 
 use crate::chain::sha256;
 
@@ -21,6 +22,9 @@ pub enum KeyError {
     /// The public key is not 64 hexadecimal digits.
     #[error("a public checkpoint key must be 64 hexadecimal digits")]
     Public,
+    /// A retired key lacks its number of records.
+    #[error("a retired checkpoint key must have the form KEY:RECORDS")]
+    Retired,
 }
 
 /// A key's id: the first 8 bytes of the public key's SHA-256, in hexadecimal.
@@ -67,15 +71,107 @@ impl FromStr for PublicKey {
     }
 }
 
+/// A key that a rotation has replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RetiredKey {
+    /// The public key.
+    pub key: PublicKey,
+    /// The number of records that the lake had at the rotation. The key cannot vouch for later ones.
+    pub records: u64,
+}
+
+impl fmt::Display for RetiredKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.key, self.records)
+    }
+}
+
+impl FromStr for RetiredKey {
+    type Err = KeyError;
+
+    fn from_str(text: &str) -> Result<Self, KeyError> {
+        let (key, records) = text.split_once(':').ok_or(KeyError::Retired)?;
+        let records = records.parse().map_err(|_| KeyError::Retired)?;
+        Ok(Self { key: key.parse()?, records })
+    }
+}
+
+/// A lake's public keys, as in `checkpoint.pub` (ADR 36).
+///
+/// The text form is one line: the current key, and then each retired key as `KEY:RECORDS`, newest first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CheckpointKeys {
+    /// The key that signs.
+    pub current: PublicKey,
+    /// The earlier keys, newest first.
+    pub retired: Vec<RetiredKey>,
+}
+
+impl CheckpointKeys {
+    /// Returns the keys that may sign a statement about the first `records` records.
+    pub fn valid_for(&self, records: u64) -> impl Iterator<Item = PublicKey> {
+        let retired = self.retired.iter().filter(move |retired| records <= retired.records);
+        std::iter::once(self.current).chain(retired.map(|retired| retired.key))
+    }
+
+    /// Returns the current key and every retired key.
+    pub fn all(&self) -> impl Iterator<Item = PublicKey> {
+        self.valid_for(0)
+    }
+
+    /// Returns the key with this id, even if it is retired.
+    #[must_use]
+    pub fn find(&self, id: &KeyId) -> Option<PublicKey> {
+        self.all().find(|key| key.id() == *id)
+    }
+
+    /// Returns true if the first `records` records were all written before the last rotation.
+    #[must_use]
+    pub fn is_before_last_rotation(&self, records: u64) -> bool {
+        self.valid_for(records).count() > 1
+    }
+
+    /// Returns true if one or more rotations lead from `earlier` to these keys.
+    #[must_use]
+    pub fn succeeds(&self, earlier: &Self) -> bool {
+        self.retired.iter().any(|retired| retired.key == earlier.current)
+    }
+}
+
+impl From<PublicKey> for CheckpointKeys {
+    fn from(current: PublicKey) -> Self {
+        Self { current, retired: Vec::new() }
+    }
+}
+
+impl fmt::Display for CheckpointKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.current)?;
+        self.retired.iter().try_for_each(|retired| write!(f, " {retired}"))
+    }
+}
+
+impl FromStr for CheckpointKeys {
+    type Err = KeyError;
+
+    fn from_str(text: &str) -> Result<Self, KeyError> {
+        let mut words = text.split_ascii_whitespace();
+        let current = words.next().unwrap_or_default().parse()?;
+        let retired = words.map(str::parse).collect::<Result<_, _>>()?;
+        Ok(Self { current, retired })
+    }
+}
+
 /// A private key that signs checkpoints. Its `Debug` output shows only the key id.
 pub struct SigningKey {
+    seed: Secret<Vec<u8>>,
     pair: Ed25519KeyPair,
-    public: PublicKey,
+    public: CheckpointKeys,
 }
 
 impl fmt::Debug for SigningKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SigningKey({})", self.public.id())
+        write!(f, "SigningKey({})", self.public.current.id())
     }
 }
 
@@ -84,13 +180,44 @@ impl SigningKey {
     pub fn from_seed(seed: &[u8]) -> Result<Self, KeyError> {
         let pair = Ed25519KeyPair::from_seed_unchecked(seed).map_err(|_| KeyError::Seed)?;
         let public = pair.public_key().as_ref().try_into().map_err(|_| KeyError::Seed)?;
-        Ok(Self { pair, public: PublicKey(public) })
+        Ok(Self { seed: Secret::new(seed.to_vec()), pair, public: PublicKey(public).into() })
+    }
+
+    /// Returns the key that replaces this one when the lake has `records` records.
+    pub fn successor(&self, seed: &[u8; KEY_BYTES], records: u64) -> Result<Self, KeyError> {
+        let mut successor = Self::from_seed(seed)?;
+        successor.public.retired.push(RetiredKey { key: self.public.current, records });
+        successor.public.retired.extend(&self.public.retired);
+        Ok(successor)
+    }
+
+    /// Returns the contents of the key file: like [`CheckpointKeys`], but with the seed in place of the current key.
+    #[must_use]
+    pub fn to_text(&self) -> Secret<String> {
+        let seed = hex::encode(self.seed.expose());
+        let retired: String = self.public.retired.iter().map(|it| format!(" {it}")).collect();
+        Secret::new(format!("{seed}{retired}\n"))
+    }
+
+    /// Parses the output of [`Self::to_text`].
+    pub fn from_text(text: &str) -> Result<Self, KeyError> {
+        let mut words = text.split_ascii_whitespace();
+        let seed = hex::decode(words.next().unwrap_or_default()).map_err(|_| KeyError::Seed)?;
+        let mut key = Self::from_seed(&seed)?;
+        key.public.retired = words.map(str::parse).collect::<Result<_, _>>()?;
+        Ok(key)
+    }
+
+    /// Returns the keys that verify what this key and its predecessors have signed.
+    #[must_use]
+    pub fn public_keys(&self) -> &CheckpointKeys {
+        &self.public
     }
 
     /// Returns the matching public key.
     #[must_use]
     pub fn public_key(&self) -> PublicKey {
-        self.public
+        self.public.current
     }
 
     /// Signs `message`. Signatures are deterministic.

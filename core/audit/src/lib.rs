@@ -44,7 +44,7 @@ pub use hot_path::{
     BindValueRef, BindValuesRef, EncodedSession, EncodedStatement, IntentRef, OutcomeRef,
     RecordHeader, SaltedDigest, encode_facts, encode_intent, encode_outcome,
 };
-pub use keys::{KeyError, KeyId, PublicKey, SigningKey};
+pub use keys::{CheckpointKeys, KeyError, KeyId, PublicKey, RetiredKey, SigningKey};
 pub use merkle::{MerkleError, MerkleFrontier, MerkleHash};
 pub use record::{
     BindValue, BindValues, ColumnUse, ConnectionRefused, ControlEvent, DecisionKind, Intent,

@@ -54,6 +54,10 @@ impl SignableContent for Retirement {
         reader.expect_end_of_input()?;
         Ok(retirement)
     }
+
+    fn covered_records(&self) -> u64 {
+        crate::MerkleFrontier::from_bytes(&self.frontier).map_or(u64::MAX, |removed| removed.size())
+    }
 }
 
 impl Retirement {
@@ -84,11 +88,11 @@ mod tests {
         };
         let key = |seed| SigningKey::from_seed(&[seed; 32]).expect("a seed");
         let signed = retirement.clone().sign(&key(1));
-        let keys = [key(1).public_key()];
+        let keys = key(1).public_keys().clone();
         assert_eq!(signed.verify(&keys), Ok(&retirement));
         assert_eq!(SignedRetirement::decode(&signed.to_bytes()), Ok(signed.clone()));
         let other = SignatureError::UnknownKey(key(1).public_key().id());
-        assert_eq!(signed.verify(&[key(2).public_key()]), Err(other));
+        assert_eq!(signed.verify(key(2).public_keys()), Err(other));
         let mut altered = signed;
         altered.content.rule = "1 day".into();
         altered.verify(&keys).expect_err("altered");

@@ -1,7 +1,7 @@
 //! The envelope for values that a lake signs: canonical bytes, key id and signature.
 
 use crate::codec::{CanonicalCodec, CanonicalReader, DecodeError, put_blob};
-use crate::keys::{KeyId, PublicKey, SigningKey};
+use crate::keys::{CheckpointKeys, KeyId, SigningKey};
 
 /// A signable value with a canonical encoding. The encoding starts with a prefix unique to the
 /// type, so that a signature is not valid for any other type.
@@ -11,6 +11,9 @@ pub trait SignableContent: Sized {
 
     /// Decodes canonical bytes, and rejects any other input.
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError>;
+
+    /// Returns the number of records that the value makes a statement about, from the first one on.
+    fn covered_records(&self) -> u64;
 }
 
 /// A value with its signature. Do not trust the content until [`Signed::verify`] succeeds.
@@ -28,8 +31,13 @@ pub struct Signed<T> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
     /// The signing key is not one of the trusted keys.
-    #[error("it is signed with key {0}, which is not among the trusted keys")]
+    #[error(
+        "it is signed with key {0}, which is not among the trusted keys; after a key rotation, get the new checkpoint.pub"
+    )]
     UnknownKey(KeyId),
+    /// The signing key was retired before the records that the value covers.
+    #[error("it is signed with key {0}, which was retired before these records were written")]
+    RetiredKey(KeyId),
     /// The signature does not match the content and key.
     #[error("its signature is not by key {0}; it was altered")]
     Altered(KeyId),
@@ -44,11 +52,13 @@ impl<T: SignableContent> Signed<T> {
     }
 
     /// Verifies the signature against the trusted `keys`, and returns the content.
-    pub fn verify(&self, keys: &[PublicKey]) -> Result<&T, SignatureError> {
-        let key = keys
-            .iter()
-            .find(|key| key.id() == self.key)
-            .ok_or_else(|| SignatureError::UnknownKey(self.key.clone()))?;
+    pub fn verify(&self, keys: &CheckpointKeys) -> Result<&T, SignatureError> {
+        let key =
+            keys.find(&self.key).ok_or_else(|| SignatureError::UnknownKey(self.key.clone()))?;
+        if !keys.valid_for(self.content.covered_records()).any(|valid| valid == key) {
+            return Err(SignatureError::RetiredKey(self.key.clone()));
+        }
+
         if key.is_valid_signature(&self.content.to_bytes(), &self.signature) {
             Ok(&self.content)
         } else {

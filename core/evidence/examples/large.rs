@@ -68,8 +68,12 @@ fn peak_memory() -> String {
 fn write_pack(directory: &Path, count: u64) -> Result<(), Box<dyn Error>> {
     let mut lake = generate_records(count, |_| {});
     let last = lake.sign_checkpoint();
-    let seals =
-        CheckpointRange { first: None, last, key: Some(lake.key.public_key()), cosigned: None };
+    let seals = CheckpointRange {
+        first: None,
+        last,
+        key: Some(lake.key.public_key().into()),
+        cosigned: None,
+    };
 
     let setup = lake::export_options(false);
     let create = |name: &str| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use writ_audit::witness::{CheckpointNote, CosignedTree, WitnessPolicy, WitnessTestimony};
-use writ_audit::{MerkleHash, PublicKey, SignatureError, SignedCheckpoint, SourceHead};
+use writ_audit::{CheckpointKeys, MerkleHash, SignatureError, SignedCheckpoint, SourceHead};
 
 use crate::fold::StreamCount;
 use crate::moment::{HOUR_US, Moment};
@@ -20,7 +20,7 @@ pub struct CheckpointRange {
     /// The checkpoint that covers all records in the pack.
     pub last: SignedCheckpoint,
     /// The public key that the lake reported.
-    pub key: Option<PublicKey>,
+    pub key: Option<CheckpointKeys>,
     /// The last checkpoint with the cosignatures of the lake's witnesses, if it has any.
     pub cosigned: Option<CheckpointNote>,
 }
@@ -144,8 +144,8 @@ impl CheckpointRange {
         }
 
         // Both checkpoints must come from the same lake, and be signed with the key it reported.
-        if let Some(key) = self.key {
-            errors.extend(self.check_signatures(&[key]));
+        if let Some(key) = &self.key {
+            errors.extend(self.check_signatures(key));
         }
         let last_lake = &self.last.content.lake;
         if let Some(first) = &self.first
@@ -172,7 +172,7 @@ impl CheckpointRange {
 
     /// Returns an error for each checkpoint that none of `keys` signed.
     #[must_use]
-    pub fn check_signatures(&self, keys: &[PublicKey]) -> Vec<IntegrityError> {
+    pub fn check_signatures(&self, keys: &CheckpointKeys) -> Vec<IntegrityError> {
         let all = self.first.iter().chain([&self.last]);
         let wrong = |signed: &SignedCheckpoint| {
             let checkpoint = signed.content.number;
@@ -190,16 +190,22 @@ impl CheckpointRange {
             .cosigned
             .clone()
             .ok_or("the pack has no cosignatures; it needs a lake with witnesses")?;
-        let lake = self
-            .key
-            .and_then(|key| policy.lake_with_key(key).ok())
-            .ok_or("your witness policy has no `log` line with the pack's key")?;
+
+        // The pack could list any key, so the policy must have each one that has signed a checkpoint.
+        let unlisted = "your witness policy has no `log` line with the pack's key";
+        let keys = self.key.as_ref().ok_or(unlisted)?;
+        for checkpoint in self.first.iter().chain([&self.last]) {
+            let signer = keys.find(&checkpoint.key).ok_or(unlisted)?;
+            policy.lake_with_key(signer).map_err(|_| unlisted)?;
+        }
+
+        let no_quorum = "no quorum of your witnesses has cosigned the pack's last checkpoint";
+        let mut origins = keys.all().filter_map(|key| policy.lake_with_key(key).ok());
+        let lake = origins.find(|origin| note.is_signed_by(origin)).ok_or(no_quorum)?;
         let mut testimony = WitnessTestimony::new(policy, lake);
         testimony.add_notes([note]);
         let (tree, _) = testimony.judge(&[(self.end_index(), self.last.content.root)].into(), 0);
-        tree.ok_or_else(|| {
-            "no quorum of your witnesses has cosigned the pack's last checkpoint".to_owned()
-        })
+        Ok(tree.ok_or(no_quorum)?)
     }
 
     /// Checks that the pack has exactly the records that each source wrote between the two

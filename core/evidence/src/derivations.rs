@@ -20,6 +20,7 @@ pub const DERIVATION_SQL_FILES: &[(&str, &str)] = &[
     derivation!("tables/approval_uses.sql"),
     derivation!("tables/approvals.sql"),
     derivation!("tables/connections_refused.sql"),
+    derivation!("tables/crypto_modules.sql"),
     derivation!("tables/day.sql"),
     derivation!("tables/deployments.sql"),
     derivation!("tables/record_reads.sql"),

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use writ_audit::merkle::leaf_hash;
 use writ_audit::witness::CheckpointNote;
 use writ_audit::{
-    DecodeError, MerkleFrontier, MerkleHash, PublicKey, Record, SignedCheckpoint, detachable,
+    CheckpointKeys, DecodeError, MerkleFrontier, MerkleHash, Record, SignedCheckpoint, detachable,
 };
 use writ_model::crypto::Sha256;
 
@@ -87,7 +87,7 @@ impl Manifest {
             setup: setup.clone(),
             first_checkpoint: seals.first.as_ref().map(hex),
             last_checkpoint: hex(&seals.last),
-            key: seals.key.map(|key| key.to_string()),
+            key: seals.key.as_ref().map(ToString::to_string),
             cosigned: seals.cosigned.as_ref().map(|note| hex::encode(note.to_string())),
             tables: table_schemas_json(),
             files,
@@ -121,7 +121,7 @@ impl Manifest {
             let bytes = hex::decode(text).map_err(|error| seal(&error))?;
             SignedCheckpoint::decode(&bytes).map_err(|error| seal(&error))
         };
-        let key = |text: &String| text.parse::<PublicKey>().map_err(|error| seal(&error));
+        let key = |text: &String| text.parse::<CheckpointKeys>().map_err(|error| seal(&error));
         let note = |text: &String| {
             let bytes = hex::decode(text).map_err(|error| seal(&error))?;
             String::from_utf8_lossy(&bytes).parse::<CheckpointNote>().map_err(|error| seal(&error))

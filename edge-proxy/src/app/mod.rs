@@ -49,6 +49,8 @@ pub struct EdgeProcessConfig {
     pub environment: EnvironmentName,
     /// Directory for the certificate, the last known good configuration and the spool.
     pub data_dir: PathBuf,
+    /// The access to the key files in that directory.
+    pub key_files: writ_node::KeyFiles,
     /// The address of the main port, for PostgreSQL clients and scripts.
     pub listen: SocketAddr,
     /// Host names and IP addresses that clients use to reach the edge.
@@ -185,8 +187,12 @@ async fn start_services(
     let sockets = EdgeSockets::open(&config).await?;
     let node = node_config(&config);
     let identity = enroll_or_load(&node).await?;
-    let mask_key =
-        MaskKey::open(config.mask_key_file.as_deref(), &config.data_dir, &*ports.random)?;
+    let mask_key = MaskKey::open(
+        config.mask_key_file.as_deref(),
+        &config.data_dir,
+        &*ports.random,
+        &config.key_files,
+    )?;
     let mut edge = EdgeComponents::open(config, ports, identity)?;
 
     // Follow the control plane, which sends the configuration and offers console queries.
@@ -304,5 +310,6 @@ fn node_config(config: &EdgeProcessConfig) -> NodeConfig {
         ca_file: config.ca_file.clone(),
         join_token: config.join_token.clone(),
         data_dir: config.data_dir.clone(),
+        key_files: config.key_files.clone(),
     }
 }

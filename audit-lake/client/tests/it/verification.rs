@@ -41,7 +41,7 @@ fn findings(answer: impl FnOnce(&mut RecordVerifier)) -> String {
     };
     let mut verifier = RecordVerifier::default();
     answer(&mut verifier);
-    verifier.finish(checkpoint.sign(&key()), key().public_key()).findings.join("\n")
+    verifier.finish(checkpoint.sign(&key()), key().public_keys()).findings.join("\n")
 }
 
 #[test]

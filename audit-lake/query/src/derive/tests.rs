@@ -11,7 +11,7 @@ use datafusion::execution::runtime_env::RuntimeEnv;
 use parking_lot::Mutex;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use tempfile::TempDir;
-use writ_audit::keys::{PublicKey, SigningKey};
+use writ_audit::keys::{CheckpointKeys, SigningKey};
 use writ_lake_store::delta::log::{CommittedFile, DeltaLog};
 use writ_lake_store::delta::table::DataFile;
 use writ_lake_store::derived::{
@@ -153,8 +153,9 @@ impl LakeView for FakeLakeView {
     fn directory(&self) -> &Path {
         self.directory.path()
     }
-    fn key(&self) -> PublicKey {
-        key().public_key()
+    fn key(&self) -> &CheckpointKeys {
+        static KEY: std::sync::LazyLock<SigningKey> = std::sync::LazyLock::new(key);
+        KEY.public_keys()
     }
     fn retirement_proof(
         &self,
@@ -205,7 +206,7 @@ impl FakeLakeView {
         let files = files.iter().map(|file| (file.first, listed(file))).collect();
         let mut findings = Vec::new();
         let log = DeltaLog { files, ..DeltaLog::default() };
-        let keys = [key().public_key()];
+        let keys = key().public_keys().clone();
         let manifest =
             read_verified_manifest(self.directory(), &keys).map_err(|error| error.to_string());
         check_derived(self.directory(), manifest, &keys, &log, 0, derive_tables, &mut findings);
@@ -294,7 +295,7 @@ fn derived_lake() -> (Arc<FakeLakeView>, DerivedManifest) {
     let lake = FakeLakeView::new();
     lake.publish(vec![lake.write_file(&random_records(&mut TestRng(7), 250))]);
     assert!(lake.derive_step(100) && lake.derive_step(100));
-    let derived = manifest_or_empty(lake.directory(), key().public_key());
+    let derived = manifest_or_empty(lake.directory(), key().public_keys());
     assert_eq!((derived.parts.len(), derived.derived_end_index()), (2, 200));
     (lake, derived)
 }
@@ -396,7 +397,7 @@ async fn slow_damaged_or_forged_manifest_does_not_change_query_results() {
     }
     // It is made again.
     assert!(lake.derive_step(100));
-    assert_eq!(manifest_or_empty(lake.directory(), key().public_key()).derived_end_index(), 100);
+    assert_eq!(manifest_or_empty(lake.directory(), key().public_keys()).derived_end_index(), 100);
     assert_matches_records(&lake, &engine, "made again").await;
 }
 
@@ -428,7 +429,7 @@ async fn slow_old_parts_are_merged_and_still_verified() {
     while lake.derive_step(14) {
         steps += 1;
     }
-    let derived = manifest_or_empty(lake.directory(), key().public_key());
+    let derived = manifest_or_empty(lake.directory(), key().public_keys());
     let merged = derived.parts.iter().map(|part| part.steps.len());
     assert_eq!(
         merged.collect::<Vec<_>>(),
@@ -475,7 +476,11 @@ async fn slow_excess_open_statements_are_set_aside_and_still_get_late_outcomes()
     files.push(lake.write_file(&ended));
     lake.publish(files);
     let after = |when: &str| {
-        assert_eq!(manifest_or_empty(lake.directory(), key().public_key()).open.len(), 2, "{when}");
+        assert_eq!(
+            manifest_or_empty(lake.directory(), key().public_keys()).open.len(),
+            2,
+            "{when}"
+        );
         assert_eq!(lake.findings(), [], "{when}");
     };
     after("set aside");
@@ -483,7 +488,7 @@ async fn slow_excess_open_statements_are_set_aside_and_still_get_late_outcomes()
     while lake.derive_step(5) {}
     after("with late ends");
     assert!(
-        manifest_or_empty(lake.directory(), key().public_key()).derived_end_index() > count,
+        manifest_or_empty(lake.directory(), key().public_keys()).derived_end_index() > count,
         "the control"
     );
     assert_matches_records(&lake, &engine, "with late ends").await;

@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use object_store::PutMode;
-use writ_audit::keys::SigningKey;
+use writ_audit::keys::{CheckpointKeys, SigningKey};
+use writ_node::KeyFiles;
 
 use super::layout::{self, PUBLIC_KEY_OBJECT};
 use super::{Bucket, SignedObject};
@@ -24,10 +25,11 @@ pub fn claim(
     bucket: Option<&Bucket>,
     lake: &Path,
     key_file: &Path,
+    key_files: &KeyFiles,
 ) -> Result<SigningKey, StoreError> {
     let Some(bucket) = bucket else {
         check_not_stored_in_bucket(lake)?;
-        return keys::load_or_create(key_file);
+        return keys::load_or_create(key_file, key_files);
     };
 
     let existing_claim = bucket.get(PUBLIC_KEY_OBJECT)?;
@@ -48,16 +50,25 @@ pub fn claim(
     }
 
     // The claim is the lake's signed public key.
-    let key = keys::load_or_create(key_file)?;
-    let public_key_line = format!("{}\n", key.public_key());
+    let key = keys::load_or_create(key_file, key_files)?;
+    let public_key_line = format!("{}\n", key.public_keys());
     let own_claim = SignedObject::sign(PUBLIC_KEY_OBJECT, public_key_line.into(), &key);
 
     // Compare first: a store without conditional writes would overwrite the other lake's key.
-    if existing_claim.is_some_and(|existing| existing != own_claim) {
-        return Err(other_lake_error(bucket, key_file));
+    if let Some(existing) = existing_claim
+        && existing != own_claim
+    {
+        bucket.check_key_is_current(key.public_keys())?;
+        let stored_keys = parse_claim(&existing);
+        if !stored_keys.is_some_and(|stored| key.public_keys().succeeds(&stored)) {
+            return Err(other_lake_error(bucket, key_file));
+        }
+
+        // The lake has rotated its key.
+        bucket.put(PUBLIC_KEY_OBJECT, &own_claim, PutMode::Overwrite)?;
     }
     // Another lake may have claimed the bucket since we looked, so the write must not overwrite.
-    let holds_own_claim = bucket.put_immutable(PUBLIC_KEY_OBJECT, &own_claim)?;
+    let holds_own_claim = bucket.put_immutable(PUBLIC_KEY_OBJECT, &own_claim, key.public_keys())?;
     if !holds_own_claim {
         return Err(other_lake_error(bucket, key_file));
     }
@@ -68,6 +79,23 @@ pub fn claim(
     let marker_text = format!("{}\n", bucket.address);
     layout::store_download(lake, BUCKET_MARKER_FILE, marker_text.as_bytes())?;
     Ok(key)
+}
+
+fn parse_claim(claim: &SignedObject) -> Option<CheckpointKeys> {
+    String::from_utf8_lossy(&claim.bytes).parse().ok()
+}
+
+impl Bucket {
+    /// Fails if the writer has replaced `keys`. A standby that signed with them would write checkpoints that do not verify.
+    pub fn check_key_is_current(&self, keys: &CheckpointKeys) -> Result<(), StoreError> {
+        let stored_keys = self.get(PUBLIC_KEY_OBJECT)?.as_ref().and_then(parse_claim);
+        if stored_keys.is_some_and(|stored| stored.succeeds(keys)) {
+            return Err(self.setup_error(
+                "its checkpoint key was rotated; copy the new key to this lake with `writ lake key export` and `writ lake key import`, and restart it",
+            ));
+        }
+        Ok(())
+    }
 }
 
 /// Refuses a directory that is the copy of a bucket, because it must not continue without it.

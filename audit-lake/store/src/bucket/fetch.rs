@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 
 use super::layout::{
     self, CHECKPOINTS, DELTA_LOG_DIRECTORY, LOG_HEADS_DIRECTORY, RECORDS_FILE, SNAPSHOTS,
@@ -36,11 +36,11 @@ pub fn fetch(
     layout::store_download(directory, &key_path.to_string_lossy(), key_text.as_bytes())?;
 
     let lake = directory.join(TABLES_DIRECTORY);
-    let key: Option<PublicKey> = key_text.parse().ok();
+    let key: Option<CheckpointKeys> = key_text.parse().ok();
     let mut download = LakeDownload { bucket, lake: &lake, key, unsigned: BTreeSet::new() };
 
     // The derived tables come first, so that the records cover them.
-    if let Some(key) = key {
+    if let Some(key) = &download.key {
         download.unsigned.extend(publication::fetch_tables(bucket, &lake, key)?);
     }
     download.copy_metadata_with_retries()?;
@@ -58,7 +58,7 @@ struct LakeDownload<'a> {
     bucket: &'a Bucket,
     lake: &'a Path,
     /// The lake's public key, if the bucket has a valid one.
-    key: Option<PublicKey>,
+    key: Option<CheckpointKeys>,
     /// The names of the objects that the lake did not sign.
     unsigned: BTreeSet<String>,
 }
@@ -69,7 +69,7 @@ impl LakeDownload<'_> {
         let Some(object) = self.bucket.get(name)? else { return Ok(false) };
         // Data files are verified by their commits.
         let is_data_file = layout::parse_data_file_range(name).is_some();
-        if !is_data_file && !self.key.is_some_and(|key| object.is_signed_by(name, key)) {
+        if !is_data_file && !self.key.as_ref().is_some_and(|key| object.is_signed_by(name, key)) {
             self.unsigned.insert(name.to_owned());
         }
         layout::store_download(self.lake, name, &object.bytes)?;

@@ -54,7 +54,7 @@ pub fn copy_from_bucket(
     remove_redundant_data_files(&table, &visible_files)?;
 
     let records = log.position.frontier.size();
-    publication::replace_local_tables(bucket, lake, key.public_key(), records)?;
+    publication::replace_local_tables(bucket, lake, key.public_keys(), records)?;
     Ok(records)
 }
 

@@ -235,7 +235,7 @@ impl BucketMirror {
             // A file is authentic if it has the committed hash or, lacking one, a valid signature.
             let is_authentic = |object: &SignedObject| match sha256 {
                 Some(committed) => log::sha256_hex(&object.bytes) == committed,
-                None => object.is_signed_by(name, self.key.public_key()),
+                None => object.is_signed_by(name, self.key.public_keys()),
             };
 
             let is_needed_by_table = sha256.is_some();
@@ -291,7 +291,8 @@ impl BucketMirror {
     fn sign_and_upload_new_object(&self, name: String, bytes: Bytes) -> Result<(), StoreError> {
         let object = SignedObject::sign(&name, bytes, &self.key);
         self.fail_if_superseded(
-            self.superseded.is_cancelled() || !self.bucket.put_immutable(&name, &object)?,
+            self.superseded.is_cancelled()
+                || !self.bucket.put_immutable(&name, &object, self.key.public_keys())?,
         )?;
         self.remote_objects.lock().insert(name);
         Ok(())
@@ -376,7 +377,7 @@ impl BucketMirror {
     /// Asks the bucket whether this lake is still the writer. Fails if it is not, or if the bucket does not answer.
     pub fn confirm_term(&self) -> Result<(), StoreError> {
         let Some(term) = &self.term else { return self.fail_if_superseded(true) };
-        let next = self.bucket.read_term(term.number.saturating_add(1), self.key.public_key());
+        let next = self.bucket.read_term(term.number.saturating_add(1), self.key.public_keys());
         self.is_term_confirmed.store(matches!(next, Ok(None)), Ordering::Relaxed);
         self.fail_if_superseded(
             next?.map(|next| self.successor.get_or_init(|| Some(next.lake))).is_some(),
@@ -389,7 +390,7 @@ impl BucketMirror {
         let own = self
             .term
             .as_ref()
-            .map(|it| self.bucket.read_term(it.number, self.key.public_key()))
+            .map(|it| self.bucket.read_term(it.number, self.key.public_keys()))
             .transpose()?
             .flatten();
         self.fail_if_superseded(

@@ -44,7 +44,7 @@ use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Runtime};
 pub use versions::RemainingVersions;
 use versions::VersionClient;
-use writ_audit::keys::{PublicKey, SigningKey};
+use writ_audit::keys::{CheckpointKeys, SigningKey};
 use writ_audit::witness::CheckpointNote;
 pub use writers::WriterTerm;
 
@@ -159,7 +159,7 @@ impl Bucket {
     }
 
     /// Returns the public key that the bucket's lake has stored.
-    pub fn read_checkpoint_key(&self) -> Result<PublicKey, StoreError> {
+    pub fn read_checkpoint_key(&self) -> Result<CheckpointKeys, StoreError> {
         self.read_public_key()?
             .parse()
             .map_err(|error| self.setup_error(format!("{}: {error}", layout::PUBLIC_KEY_OBJECT)))
@@ -251,7 +251,7 @@ impl Bucket {
     fn get_signed_json<T: DeserializeOwned>(
         &self,
         name: &str,
-        key: PublicKey,
+        key: &CheckpointKeys,
     ) -> Result<Option<T>, StoreError> {
         let signed = self.get(name)?.filter(|object| object.is_signed_by(name, key));
         Ok(signed.and_then(|object| serde_json::from_slice(&object.bytes).ok()))
@@ -266,7 +266,7 @@ impl Bucket {
     ) -> Result<bool, StoreError> {
         let text =
             serde_json::to_vec(value).map_err(|error| StoreError::State(error.to_string()))?;
-        self.put_immutable(name, &SignedObject::sign(name, text.into(), key))
+        self.put_immutable(name, &SignedObject::sign(name, text.into(), key), key.public_keys())
     }
 
     /// Uploads an object. Returns false if `mode` is [`PutMode::Create`] and the object exists.
@@ -284,8 +284,14 @@ impl Bucket {
     }
 
     /// Creates an immutable object, and returns true if the bucket now holds exactly this object.
-    /// An existing one may come from our own earlier request whose response was lost.
-    fn put_immutable(&self, name: &str, object: &SignedObject) -> Result<bool, StoreError> {
+    /// An existing one may come from our own earlier request whose response was lost, also before a
+    /// rotation of `keys`.
+    fn put_immutable(
+        &self,
+        name: &str,
+        object: &SignedObject,
+        keys: &CheckpointKeys,
+    ) -> Result<bool, StoreError> {
         if self.put(name, object, PutMode::Create)? {
             return Ok(true);
         }
@@ -293,7 +299,7 @@ impl Bucket {
             object: format!("{}/{name}", self.address),
             reason: "a concurrent request is writing it; will retry".to_owned(),
         })?;
-        Ok(there == *object)
+        Ok(there.bytes == object.bytes && there.is_signed_by(name, keys))
     }
 
     fn delete(&self, name: &str) -> Result<(), StoreError> {

@@ -4,7 +4,7 @@
 //! without signatures another writer to the bucket could get forged records signed (L2).
 
 use bytes::Bytes;
-use writ_audit::keys::{PublicKey, SigningKey};
+use writ_audit::keys::{CheckpointKeys, SigningKey};
 use writ_model::crypto::Sha256;
 
 /// The domain-separation prefix of the signed message.
@@ -22,17 +22,16 @@ fn bytes_to_sign(name: &str, sha256: &[u8]) -> Vec<u8> {
     [SIGNING_CONTEXT, sha256, name.as_bytes()].concat()
 }
 
-/// Returns true if `signature` is that of `key` for an object with this name and SHA-256.
+/// Returns true if `signature` is that of a current or retired key for an object with this name and SHA-256.
 pub(super) fn is_valid_signature(
     name: &str,
     sha256: &[u8; 32],
     signature: &str,
-    key: PublicKey,
+    key: &CheckpointKeys,
 ) -> bool {
-    key.is_valid_signature(
-        &bytes_to_sign(name, sha256),
-        &hex::decode(signature).unwrap_or_default(),
-    )
+    let message = bytes_to_sign(name, sha256);
+    let signature = hex::decode(signature).unwrap_or_default();
+    key.all().any(|key| key.is_valid_signature(&message, &signature))
 }
 
 impl SignedObject {
@@ -45,7 +44,7 @@ impl SignedObject {
     }
 
     /// Returns true if `key` signed this object under `name`.
-    pub(super) fn is_signed_by(&self, name: &str, key: PublicKey) -> bool {
+    pub(super) fn is_signed_by(&self, name: &str, key: &CheckpointKeys) -> bool {
         is_valid_signature(name, &Sha256::digest(&self.bytes), &self.signature, key)
     }
 }

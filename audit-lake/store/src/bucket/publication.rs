@@ -11,7 +11,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 
 use super::{Bucket, layout};
 use crate::delta::table::file_error;
@@ -143,7 +143,7 @@ impl Bucket {
     pub(super) fn read_publication(
         &self,
         version: u64,
-        key: PublicKey,
+        key: &CheckpointKeys,
     ) -> Result<Option<Publication>, StoreError> {
         self.get_signed_json(&version_object_name(version), key)
     }
@@ -151,7 +151,7 @@ impl Bucket {
     /// Returns the newest publication that `key` has signed.
     pub(super) fn read_latest_publication(
         &self,
-        key: PublicKey,
+        key: &CheckpointKeys,
     ) -> Result<Option<Publication>, StoreError> {
         let names = self.list(VERSIONS_DIRECTORY)?;
         let versions = names.iter().rev().filter_map(|name| {
@@ -172,7 +172,7 @@ impl Bucket {
 pub fn replace_local_tables(
     bucket: &Bucket,
     lake: &Path,
-    key: PublicKey,
+    key: &CheckpointKeys,
     records: u64,
 ) -> Result<(), StoreError> {
     let Some(latest) = bucket.read_latest_publication(key)? else { return Ok(()) };
@@ -207,7 +207,7 @@ pub fn replace_local_tables(
 pub(super) fn fetch_tables(
     bucket: &Bucket,
     lake: &Path,
-    key: PublicKey,
+    key: &CheckpointKeys,
 ) -> Result<Vec<String>, StoreError> {
     // Download the latest published version of the tables. Its manifest has the hashes of its
     // files. The loop repeats only if the download fails and a newer version has appeared.

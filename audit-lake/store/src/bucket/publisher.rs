@@ -89,7 +89,7 @@ impl TablePublisher {
     /// Publishes the tables as they are on disk, even if they cover fewer records than before, and deletes all other files at once.
     pub fn publish_after_erasure(&self, now: Timestamp) -> Result<(), StoreError> {
         let state = &mut *self.state.lock();
-        let manifest = derived::manifest_or_empty(&self.lake, self.key.public_key());
+        let manifest = derived::manifest_or_empty(&self.lake, self.key.public_keys());
         self.publish(state, &manifest, now, true)?;
         self.delete_unused_files(state, &manifest, Duration::ZERO)
     }
@@ -202,7 +202,7 @@ impl TablePublisher {
     /// Reads the bucket's latest version and completes its Delta logs, because the run that
     /// published it may have been interrupted.
     fn read_and_complete_latest_version(&self) -> Result<Option<Publication>, StoreError> {
-        let latest = self.bucket.read_latest_publication(self.key.public_key())?;
+        let latest = self.bucket.read_latest_publication(self.key.public_keys())?;
         if let Some(latest) = &latest {
             self.write_delta_logs(latest)?;
         }
@@ -255,7 +255,7 @@ impl TablePublisher {
 
         // A commit lists the differences from the previous version.
         let previous = match current.version.checked_sub(1) {
-            Some(version) => self.bucket.read_publication(version, self.key.public_key())?,
+            Some(version) => self.bucket.read_publication(version, self.key.public_keys())?,
             None => None,
         };
 

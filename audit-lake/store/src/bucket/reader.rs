@@ -17,7 +17,7 @@ use object_store::{
     ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use parking_lot::Mutex;
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 
 use super::layout::{self, RECORDS_FILE};
 use super::versions::request_error;
@@ -30,7 +30,7 @@ const VERIFIED_FILES_MAX: usize = 200_000;
 #[derive(Debug)]
 pub struct BucketReader {
     bucket: Arc<Bucket>,
-    key: OnceLock<PublicKey>,
+    key: OnceLock<CheckpointKeys>,
     /// The ETag of each verified object.
     verified: Mutex<HashMap<String, String>>,
     read_bytes: AtomicU64,
@@ -48,8 +48,8 @@ impl BucketReader {
     }
 
     /// Sets the lake's public checkpoint key, unless it is set.
-    pub fn trust_key(&self, key: PublicKey) {
-        self.key.get_or_init(|| key);
+    pub fn trust_key(&self, key: &CheckpointKeys) {
+        self.key.get_or_init(|| key.clone());
     }
 
     /// Returns the number of bytes that were requested from the bucket.
@@ -59,7 +59,7 @@ impl BucketReader {
 
     /// Checks that the lake has signed the object `name`, and returns the object's ETag.
     async fn verify_and_get_etag(&self, name: &str) -> Result<String> {
-        let Some(&key) = self.key.get() else {
+        let Some(key) = self.key.get() else {
             return Err(request_error("no lake has accepted this worker yet"));
         };
 

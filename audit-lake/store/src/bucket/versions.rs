@@ -10,7 +10,7 @@ use object_store::client::{HttpClient, HttpRequest, HttpRequestBody, HttpRespons
 use object_store::path::Path;
 use object_store::signer::Signer;
 use serde::Deserialize;
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 
 use super::layout::{self, CHECKPOINTS, RECORDS_FILE, SNAPSHOTS, SupersedingFiles};
 use super::{Bucket, publication};
@@ -112,7 +112,7 @@ impl VersionClient {
     }
 
     /// Returns an object's ETag, if the SHA-256 that the store has computed for it matches a signature by `key`.
-    pub(super) async fn etag_if_signed(&self, name: &str, key: PublicKey) -> Option<String> {
+    pub(super) async fn etag_if_signed(&self, name: &str, key: &CheckpointKeys) -> Option<String> {
         let response = self.send("HEAD", &self.key(name), &[]).await.ok()?;
         let header = |name: &str| response.headers().get(name)?.to_str().ok();
         let sha256 =

@@ -4,7 +4,7 @@
 //! for the next number after it uploads a commit and before it acknowledges it, so a promoted lake finds every acknowledged record.
 
 use serde::{Deserialize, Serialize};
-use writ_audit::keys::{PublicKey, SigningKey};
+use writ_audit::keys::{CheckpointKeys, SigningKey};
 
 use super::Bucket;
 use super::layout::{self, WRITERS};
@@ -26,7 +26,7 @@ fn object_name(number: u64) -> String {
 
 impl Bucket {
     /// Returns the current term, or `None` if no lake has written to the bucket.
-    pub fn current_term(&self, key: PublicKey) -> Result<Option<WriterTerm>, StoreError> {
+    pub fn current_term(&self, key: &CheckpointKeys) -> Result<Option<WriterTerm>, StoreError> {
         let latest =
             self.list(WRITERS)?.iter().filter_map(|name| layout::parse_term_number(name)).max();
         latest
@@ -42,15 +42,16 @@ impl Bucket {
         lake: &str,
         key: &SigningKey,
     ) -> Result<WriterTerm, StoreError> {
-        if let Some(term) = self.current_term(key.public_key())? {
+        if let Some(term) = self.current_term(key.public_keys())? {
             return Ok(term);
         }
         self.start_term(1, lake, key)?;
-        self.read_term(1, key.public_key())?.ok_or_else(|| self.unsigned_term_error(1))
+        self.read_term(1, key.public_keys())?.ok_or_else(|| self.unsigned_term_error(1))
     }
 
     /// Makes `lake` the writer, unless it is already.
     pub fn promote(&self, lake: &str, key: &SigningKey) -> Result<WriterTerm, StoreError> {
+        self.check_key_is_current(key.public_keys())?;
         loop {
             let term = self.current_or_first_term(lake, key)?;
             if term.lake == lake {
@@ -70,7 +71,7 @@ impl Bucket {
     pub(super) fn read_term(
         &self,
         number: u64,
-        key: PublicKey,
+        key: &CheckpointKeys,
     ) -> Result<Option<WriterTerm>, StoreError> {
         self.get_signed_json(&object_name(number), key)
     }

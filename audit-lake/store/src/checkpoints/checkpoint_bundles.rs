@@ -519,7 +519,7 @@ mod tests {
             std::fs::write(&path, text.replace(from, to)).expect("edited");
             let public = SigningKey::from_seed(&[5; 32]).expect("a seed").public_key();
             let holds = |signed: Result<SignedCheckpoint, StoreError>| {
-                signed.is_ok_and(|signed| signed.verify(&[public]).is_ok())
+                signed.is_ok_and(|signed| signed.verify(&public.into()).is_ok())
             };
             let read = open_file(&path).expect("opened").map(holds);
             assert_eq!(read.take_while(|holds| *holds).count(), 299, "{to}");

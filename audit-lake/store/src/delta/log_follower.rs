@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use writ_audit::erasure::SignedErasure;
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 use writ_audit::retirement::SignedRetirement;
 
 use crate::delta::log::DeltaLog;
@@ -20,7 +20,7 @@ use crate::verify::Finding;
 #[derive(Debug)]
 pub struct LogFollower {
     directory: PathBuf,
-    key: PublicKey,
+    key: CheckpointKeys,
     state: Mutex<FollowerState>,
 }
 
@@ -33,10 +33,10 @@ struct FollowerState {
 
 impl LogFollower {
     /// Opens the existing lake in `directory`. `key` is its public checkpoint key.
-    pub fn open(directory: &Path, key: PublicKey) -> Result<Self, StoreError> {
+    pub fn open(directory: &Path, key: &CheckpointKeys) -> Result<Self, StoreError> {
         let records = directory.join(table::DIRECTORY);
         let state = Mutex::new(FollowerState::load(&records)?);
-        Ok(Self { directory: directory.to_owned(), key, state })
+        Ok(Self { directory: directory.to_owned(), key: key.clone(), state })
     }
 
     /// Reads any new commits.
@@ -103,8 +103,8 @@ impl LakeView for LogFollower {
         &self.directory
     }
 
-    fn key(&self) -> PublicKey {
-        self.key
+    fn key(&self) -> &CheckpointKeys {
+        &self.key
     }
 
     fn retirement_proof(&self) -> Result<Option<SignedRetirement>, StoreError> {

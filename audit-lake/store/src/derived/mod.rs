@@ -24,7 +24,7 @@ use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde::{Deserialize, Serialize};
 pub use tables::{DerivedRows, Deriver, OpenRecords, storage_schema};
-use writ_audit::keys::{PublicKey, SigningKey};
+use writ_audit::keys::{CheckpointKeys, SigningKey};
 use writ_node::atomic_file::{self, FileAccess};
 
 use crate::delta::table::{DataFile, REPLACED_FILE_TTL, file_error, sync_to_disk};
@@ -261,11 +261,12 @@ impl SignedDerivedManifest {
         Ok(Self { derived, signature })
     }
 
-    fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
+    fn is_signed_by(&self, keys: &CheckpointKeys) -> bool {
         let bytes = Self::bytes_to_sign(&self.derived);
         let signature = hex::decode(&self.signature);
         let (Ok(bytes), Ok(signature)) = (bytes, signature) else { return false };
-        keys.iter().any(|key| key.is_valid_signature(&bytes, &signature))
+        keys.valid_for(self.derived.derived_end_index())
+            .any(|key| key.is_valid_signature(&bytes, &signature))
     }
 }
 
@@ -290,7 +291,7 @@ pub enum DerivedManifestError {
 /// trusted. A missing manifest, or one of another version, counts as empty.
 pub fn read_verified_manifest(
     lake: &Path,
-    keys: &[PublicKey],
+    keys: &CheckpointKeys,
 ) -> Result<DerivedManifest, DerivedManifestError> {
     let path = lake.join(DIRECTORY).join(MANIFEST_FILE);
     let bytes = match std::fs::read(&path) {
@@ -318,8 +319,8 @@ pub fn read_verified_manifest(
 }
 
 /// Returns the current manifest, or an empty one if it cannot be trusted.
-pub fn manifest_or_empty(lake: &Path, key: PublicKey) -> DerivedManifest {
-    read_verified_manifest(lake, &[key]).unwrap_or_else(|reason| {
+pub fn manifest_or_empty(lake: &Path, key: &CheckpointKeys) -> DerivedManifest {
+    read_verified_manifest(lake, key).unwrap_or_else(|reason| {
         tracing::warn!(%reason, "derived/{MANIFEST_FILE} cannot be used; queries will read the records instead");
         DerivedManifest::default()
     })
@@ -370,7 +371,7 @@ pub fn derive_next_part(
     // Drop what was derived from records that retention has deleted.
     let first_retained = files.first().map_or(0, |file| file.first);
     let mut manifest =
-        manifest_or_empty(lake, key.public_key()).reset_if_begins_after(first_retained);
+        manifest_or_empty(lake, key.public_keys()).reset_if_begins_after(first_retained);
     let directory = lake.join(DIRECTORY);
     let mut obsolete_files = manifest.drop_parts_before(first_retained);
 
@@ -597,7 +598,10 @@ fn unreferenced_files(
 }
 
 /// Returns the records that were open where the derived tables begin.
-pub fn initial_open_records(lake: &Path, key: PublicKey) -> Result<Vec<RecordBatch>, StoreError> {
+pub fn initial_open_records(
+    lake: &Path,
+    key: &CheckpointKeys,
+) -> Result<Vec<RecordBatch>, StoreError> {
     let derived = manifest_or_empty(lake, key);
     let before =
         derived.parts.first().map_or(derived.open.last(), |part| part.open_at_start.as_ref());
@@ -616,7 +620,7 @@ pub fn truncate_tables_from_index(
     key: &SigningKey,
 ) -> Result<(), StoreError> {
     let directory = lake.join(DIRECTORY);
-    let mut derived = manifest_or_empty(lake, key.public_key());
+    let mut derived = manifest_or_empty(lake, key.public_keys());
     let kept_count = derived.parts.partition_point(|part| part.end_index() <= from);
     let removed_parts = derived.parts.split_off(kept_count);
 

@@ -121,7 +121,7 @@ impl DeriveTask {
         );
 
         // The manifest on disk is reported and published even if the step failed.
-        let manifest = manifest_or_empty(&lake.directory, key.public_key());
+        let manifest = manifest_or_empty(&lake.directory, key.public_keys());
         lake.set_derived_end_index(manifest.derived_end_index());
         if let Some(publisher) = publisher {
             publisher.publish_if_due(&manifest, *delay, clock());

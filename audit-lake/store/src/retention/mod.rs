@@ -117,7 +117,7 @@ impl RetentionJob {
     pub(crate) fn prepare_deletion(self) -> Result<Option<TableChange>, StoreError> {
         // A part has expired if its newest record was received before the cutoff.
         let lake = self.table.parent().unwrap_or(&self.table);
-        let parts = derived::manifest_or_empty(lake, self.key.public_key()).parts;
+        let parts = derived::manifest_or_empty(lake, self.key.public_keys()).parts;
         let expired_parts = parts.iter().take_while(|part| part.newest < self.cutoff.0);
         let Some(last_expired) = expired_parts.last() else { return Ok(None) };
         let expired_end = last_expired.end_index();
@@ -172,12 +172,12 @@ impl RetentionJob {
     /// Returns true if a checkpoint from before the cutoff seals the records before `end`. The
     /// receive times in the files are unsigned, and so do not suffice.
     fn is_sealed_before_cutoff(&self, lake: &Path, end: u64) -> Result<bool, StoreError> {
-        let keys = [self.key.public_key()];
+        let keys = self.key.public_keys();
         // The first checkpoints may come from a clock that was ahead.
         for signed in
             checkpoint_bundles::covering_checkpoints(lake, end)?.take(CHECKPOINTS_SEARCHED_MAX)
         {
-            if signed?.verify(&keys).is_ok_and(|seal| seal.at < self.cutoff) {
+            if signed?.verify(keys).is_ok_and(|seal| seal.at < self.cutoff) {
                 return Ok(true);
             }
         }

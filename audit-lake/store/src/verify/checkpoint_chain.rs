@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 
 use writ_audit::checkpoint::{Checkpoint, SignedCheckpoint};
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 use writ_audit::merkle::MerkleHash;
 use writ_model::time::Timestamp;
 
@@ -30,7 +30,7 @@ pub(super) struct TrustedCheckpoints {
 }
 
 /// Reads the checkpoints of `lake`. Call [`TrustedCheckpoints::load_rest_and_check_links`] before using them.
-pub(super) fn read(lake: &Path, keys: &[PublicKey]) -> Result<TrustedCheckpoints, VerifyError> {
+pub(super) fn read(lake: &Path, keys: &CheckpointKeys) -> Result<TrustedCheckpoints, VerifyError> {
     let mut seals = TrustedCheckpoints::default();
     seals.load_files(lake, keys, |_| true)?;
     Ok(seals)
@@ -43,7 +43,7 @@ impl TrustedCheckpoints {
         &mut self,
         lake: &Path,
         known: u64,
-        keys: &[PublicKey],
+        keys: &CheckpointKeys,
         kept: &[SignedCheckpoint],
     ) -> Result<(), VerifyError> {
         let new = self.highest_listed.saturating_add(1)..=known;
@@ -65,7 +65,7 @@ impl TrustedCheckpoints {
     fn load_files(
         &mut self,
         lake: &Path,
-        keys: &[PublicKey],
+        keys: &CheckpointKeys,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<(), VerifyError> {
         let directory = lake.join(checkpoints::DIRECTORY);
@@ -86,7 +86,7 @@ impl TrustedCheckpoints {
         &mut self,
         path: &Path,
         name: String,
-        keys: &[PublicKey],
+        keys: &CheckpointKeys,
     ) -> Result<(), VerifyError> {
         // The file must hold exactly the checkpoints that its name states, in order.
         let mut expected_numbers = checkpoint_bundles::parse_checkpoint_range(&name);
@@ -129,7 +129,7 @@ impl TrustedCheckpoints {
         Ok(())
     }
 
-    fn add_external_checkpoint(&mut self, signed: &SignedCheckpoint, keys: &[PublicKey]) {
+    fn add_external_checkpoint(&mut self, signed: &SignedCheckpoint, keys: &CheckpointKeys) {
         let number = signed.content.number;
         let kept = match signed.verify(keys) {
             Ok(kept) => kept,

@@ -9,7 +9,7 @@ use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use arrow::datatypes::Schema;
 use bytes::Bytes;
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 
 use super::{Finding, records};
 use crate::delta::log::{DeltaLog, sha256_hex};
@@ -29,7 +29,7 @@ use crate::records::columns;
 pub fn check(
     lake: &Path,
     manifest: Result<DerivedManifest, String>,
-    keys: &[PublicKey],
+    keys: &CheckpointKeys,
     log: &DeltaLog,
     begun: u64,
     derive: Deriver,
@@ -95,7 +95,7 @@ fn drop_parts_without_records(manifest: &mut DerivedManifest, files: &[DataFile]
 fn check_open_record_files(
     verifier: &DerivedVerifier<'_>,
     manifest: &DerivedManifest,
-    keys: &[PublicKey],
+    keys: &CheckpointKeys,
     report_altered: &mut impl FnMut(&str, String),
 ) {
     let open_count = manifest.open.len();

@@ -17,7 +17,7 @@ use std::time::SystemTime;
 pub use derived::check as check_derived;
 pub use finding::Finding;
 use writ_audit::checkpoint::SignedCheckpoint;
-use writ_audit::keys::PublicKey;
+use writ_audit::keys::CheckpointKeys;
 use writ_audit::merkle::MerkleHash;
 use writ_model::time::Timestamp;
 
@@ -41,11 +41,6 @@ pub enum VerifyError {
     /// The table has a format that this build cannot read.
     #[error("{0}; verify it with the build that wrote it. If this build wrote it, it was altered")]
     Format(#[from] TableFormatError),
-    /// Without keys, anyone could have signed.
-    #[error(
-        "no checkpoint key was given; get the lake's checkpoint.pub from a source that you trust"
-    )]
-    NoKeys,
 }
 
 /// The result of a verification.
@@ -168,13 +163,10 @@ impl Default for VerifyOptions<'_> {
 /// directory `lake`. Tampering is not an error; it is listed in the report's findings.
 pub fn verify_lake(
     lake: &Path,
-    keys: &[PublicKey],
+    keys: &CheckpointKeys,
     VerifyOptions { external, tree_sizes, since, progress }: VerifyOptions<'_>,
     derive: crate::derived::Deriver,
 ) -> Result<VerifyReport, VerifyError> {
-    if keys.is_empty() {
-        return Err(VerifyError::NoKeys);
-    }
     format::check_directory(lake)?;
     let table = lake.join(table::DIRECTORY);
 
@@ -276,7 +268,7 @@ fn separate_uncommitted_files(table: &Path, last_version: u64, report: &mut Veri
 }
 
 /// Checks that deleted records have a retention proof signed by this lake.
-fn check_retention_proof(log: &log::DeltaLog, keys: &[PublicKey], report: &mut VerifyReport) {
+fn check_retention_proof(log: &log::DeltaLog, keys: &CheckpointKeys, report: &mut VerifyReport) {
     let Some(signed) = &log.retirement else { return };
     let records = log.first_retained_position().frontier.size();
     match signed.verify(keys) {
@@ -299,7 +291,7 @@ fn check_retention_proof(log: &log::DeltaLog, keys: &[PublicKey], report: &mut V
 
 /// Checks the signatures of the erasure orders. An invalid order is dropped, so every record that
 /// it erased is reported.
-fn check_erasure_orders(log: &mut log::DeltaLog, keys: &[PublicKey], report: &mut VerifyReport) {
+fn check_erasure_orders(log: &mut log::DeltaLog, keys: &CheckpointKeys, report: &mut VerifyReport) {
     for erasure in std::mem::take(&mut log.erasures) {
         let order = erasure.order.to_string();
         if erasure.is_signed_by(keys) && erasure.order.lake == report.lake {

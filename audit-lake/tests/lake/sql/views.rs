@@ -127,7 +127,7 @@ async fn statements_link_to_their_deduplicated_policy_facts() {
     let expected = r#"{"kinds":["delete"],"statements":1,"reads":[],"writes":[],"functions":[],"opaque":[],"extent":"filtered","cascade_rows":0,"uncounted_changes":false,"unmeasurable":false,"probes_index_order":false,"session":[],"defines":[],"defined_kinds":[],"defined_schemas":[]}"#;
     assert_eq!(query(&lake, "SELECT content FROM facts").await, [expected]);
     lake.close().await.expect("closed");
-    let report = writ_audit_lake::verify::verify(&files.lake(), &[files.public_key()]);
+    let report = writ_audit_lake::verify::verify(&files.lake(), &files.public_key());
     assert!(report.expect("verified").is_intact());
 }
 

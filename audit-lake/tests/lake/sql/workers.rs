@@ -56,6 +56,7 @@ impl Worker {
             ca_file,
             join_token,
             data_dir,
+            key_files: writ_node::KeyFiles::PLAIN,
         };
         let way = TcpListener::bind(listen).await.expect("bound");
         let advertised_address = Some(way.local_addr().expect("an address").to_string());

@@ -46,7 +46,7 @@ impl Place {
     pub fn verify_copy(&self, files: &Files) -> VerifyReport {
         let copy = Files::new();
         let unsigned = fetch(&self.bucket(), copy.dir.path(), &|_, _| ()).expect("fetched");
-        let mut report = verify(&copy.lake(), &[files.public_key()]).expect("verified");
+        let mut report = verify(&copy.lake(), &files.public_key()).expect("verified");
         report.findings.extend(unsigned);
         report
     }
@@ -301,7 +301,7 @@ async fn slow_verification_during_ingest_reports_no_false_findings() {
             }
         });
         while !writing.is_finished() {
-            let on_disk = verify(&files.lake(), &[files.public_key()]).expect("verified");
+            let on_disk = verify(&files.lake(), &files.public_key()).expect("verified");
             for report in [on_disk, place.verify_copy(&files)] {
                 assert!(report.is_intact(), "{report}");
             }

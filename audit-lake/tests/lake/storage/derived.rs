@@ -37,7 +37,7 @@ async fn slow_derived_tables_are_queryable_and_tampering_with_them_is_detected()
     assert_eq!(query(&lake, sql).await, ["37|37|37"]);
     assert_eq!(query(&lake, "SELECT count(*) FROM access").await, ["74"]);
     lake.close().await.expect("closed");
-    let check = || verify::verify(&files.lake(), &[files.public_key()]).expect("verified");
+    let check = || verify::verify(&files.lake(), &files.public_key()).expect("verified");
     let report = check();
     assert!(report.is_intact(), "{report}");
     let path = list_files(&directory, "parquet").swap_remove(0);

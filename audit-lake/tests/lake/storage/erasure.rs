@@ -142,7 +142,7 @@ async fn slow_edited_erasure_order_fails_verification() {
     {
         assert!(text.contains(old), "{old}");
         std::fs::write(&commit, text.replace(old, new)).expect("written");
-        let report = verify(&files.lake(), &[files.public_key()]).expect("verified");
+        let report = verify(&files.lake(), &files.public_key()).expect("verified");
         let is_named = |finding: &Finding| match finding {
             Finding::Record { reason, .. } => {
                 reason.contains("were removed without an erasure order")

@@ -33,7 +33,7 @@ async fn ingest_resumes_after_a_restart_and_drops_duplicates() {
     let refused = append(&lake, "edge-1", first[..3].to_vec()).await.expect_err("long ago");
     assert!(refused.to_string().ends_with("resume shipping from 9"), "{refused}");
     lake.close().await.expect("closed");
-    let report = verify::verify(&files.lake(), &[files.public_key()]).expect("verified");
+    let report = verify::verify(&files.lake(), &files.public_key()).expect("verified");
     assert!(report.is_intact(), "{report}");
     assert_eq!((report.records, report.sealed), (8, 8));
 }
@@ -177,14 +177,14 @@ async fn uncommitted_data_file_is_invisible_and_reported_as_a_leftover() {
     let opened = RecordsTable::open(&files.lake()).await.expect("opened");
     assert_eq!(opened.files.len(), 1);
     // Just then it could be a lake that is about to commit it.
-    let report = verify::verify(&files.lake(), &[files.public_key()]).expect("verified");
+    let report = verify::verify(&files.lake(), &files.public_key()).expect("verified");
     assert_eq!((report.uncommitted, report.leftovers), (vec![orphan.to_owned()], vec![]));
 
     let lake = files.open().await;
     assert_eq!(append(&lake, "edge-1", edge.statements(1)).await, Ok(4));
     assert_eq!(count(&lake).await, "4");
     lake.close().await.expect("closed");
-    let report = verify::verify(&files.lake(), &[files.public_key()]).expect("verified");
+    let report = verify::verify(&files.lake(), &files.public_key()).expect("verified");
     assert!(report.is_intact(), "{report}");
     assert_eq!(report.leftovers, [orphan]);
 }

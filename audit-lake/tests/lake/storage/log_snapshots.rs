@@ -19,7 +19,7 @@ fn log_dir(files: &Files) -> PathBuf {
 }
 
 fn verify_lake(files: &Files) -> VerifyReport {
-    verify(&files.lake(), &[files.public_key()]).expect("verified")
+    verify(&files.lake(), &files.public_key()).expect("verified")
 }
 
 fn count_files(directory: &Path) -> usize {

@@ -28,7 +28,7 @@ async fn wait_for_fewer_files(lake: &Lake, most: u64) {
 }
 
 fn verify_lake(files: &Files) -> verify::VerifyReport {
-    verify::verify(&files.lake(), &[files.public_key()]).expect("verified")
+    verify::verify(&files.lake(), &files.public_key()).expect("verified")
 }
 
 #[tokio::test]

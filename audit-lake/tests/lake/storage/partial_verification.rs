@@ -37,7 +37,7 @@ async fn verifying_since_a_time_skips_older_files_and_checks_newer_ones() {
         let progress = |done, all| last_progress.set((done, all));
         let since = hours.map(|hours| Timestamp(NOW.0 + hours * HOUR_US));
         let extent = VerifyOptions { since, progress: &progress, ..VerifyOptions::default() };
-        verify_with(&files.lake(), &[files.public_key()], extent).expect("verified")
+        verify_with(&files.lake(), &files.public_key(), extent).expect("verified")
     };
     for (hours, skipped) in [(None, 0), (Some(-1), 0), (Some(0), 4), (Some(2), 12), (Some(9), 16)] {
         let report = check(hours);

@@ -31,7 +31,7 @@ async fn database_addresses_are_redacted_from_events() {
     let found = "SELECT count(*) FROM records WHERE payload LIKE '%5432%'";
     assert_eq!(query(&lake, found).await, ["0"], "nor by guessing");
     lake.close().await.expect("closed");
-    let report = verify(&files.lake(), &[files.public_key()]).expect("verified");
+    let report = verify(&files.lake(), &files.public_key()).expect("verified");
     assert!(report.is_intact(), "{report}");
 }
 
@@ -74,7 +74,7 @@ async fn extreme_times_and_counts_are_clamped_so_queries_do_not_overflow() {
             .await;
     assert_eq!(sums, ["true|true|true"]);
     lake.close().await.expect("closed");
-    let report = verify(&files.lake(), &[files.public_key()]).expect("verified");
+    let report = verify(&files.lake(), &files.public_key()).expect("verified");
     assert!(report.is_intact(), "{report}");
 }
 

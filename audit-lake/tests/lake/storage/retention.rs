@@ -10,7 +10,9 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use writ_audit::merkle::verify_consistency;
 use writ_audit::witness::{CheckpointNote, VerifierKey, WitnessPolicy};
-use writ_audit::{Checkpoint, MerkleHash, PublicKey, RecordBody, RetentionRule, SignedRetirement};
+use writ_audit::{
+    Checkpoint, CheckpointKeys, MerkleHash, RecordBody, RetentionRule, SignedRetirement,
+};
 use writ_audit_lake::app::{self, LakeConfig, LakePorts};
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::verify::{Finding, VerifyReport, verify};
@@ -89,7 +91,7 @@ pub async fn wait_until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
 }
 
 pub fn verify_lake(files: &Files) -> VerifyReport {
-    verify(&files.lake(), &[files.public_key()]).expect("verified")
+    verify(&files.lake(), &files.public_key()).expect("verified")
 }
 
 /// Returns a lake on day 420, with 10 records from day 0 and 5 from day 300. One statement from day
@@ -124,7 +126,7 @@ async fn aged_lake(files: &Files, clock: &Clocks) -> (Lake, Source) {
 async fn verify_retirement(lake: &Lake, files: &Files) -> Vec<String> {
     let proof = query(lake, "SELECT proof FROM retirement").await.concat();
     let signed = SignedRetirement::decode(&hex::decode(proof).expect("hex")).expect("a proof");
-    signed.verify(&[files.public_key()]).expect("signed by the lake");
+    signed.verify(&files.public_key()).expect("signed by the lake");
     query(lake, "SELECT records, rule FROM retirement").await
 }
 
@@ -212,8 +214,9 @@ async fn slow_deletion_without_a_valid_retention_proof_is_reported() {
     lake.close().await.expect("closed");
     assert!(verify_lake(&files).is_intact(), "the control");
     // Somebody who has another key says that the lake did it.
-    let stranger = writ_audit::SigningKey::from_seed(&[9; 32]).expect("a seed").public_key();
-    let report = verify(&files.lake(), &[stranger]).expect("verified");
+    let stranger =
+        writ_audit::SigningKey::from_seed(&[9; 32]).expect("a seed").public_keys().clone();
+    let report = verify(&files.lake(), &stranger).expect("verified");
     let is_named = |finding: &Finding| matches!(finding, Finding::Removed { records: 10, .. });
     assert!(report.findings.iter().any(is_named), "{report}");
     // Somebody removes a file.
@@ -250,7 +253,7 @@ async fn slow_retention_deletes_a_small_lake_one_week_at_a_time() {
 /// Returns the policy of a witness that has seen `seen`. It cosigns nothing, and reports whether each proof from that tree is valid.
 async fn witness_that_has_seen(
     seen: Checkpoint,
-    key: PublicKey,
+    key: &CheckpointKeys,
 ) -> (WitnessPolicy, mpsc::UnboundedReceiver<bool>) {
     let (verdicts, received) = mpsc::unbounded_channel();
     let answer = async move |request: String| {
@@ -274,7 +277,7 @@ async fn witness_that_has_seen(
     let own_key = [4; 33];
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
     let id = hex::encode(&Sha256::digest([&b"w\n"[..], &own_key].concat())[..4]);
-    let log = VerifierKey::for_lake("example.org/audit", key).expect("an origin");
+    let log = VerifierKey::for_lake("example.org/audit", key.current).expect("an origin");
     let policy = format!(
         "log {log}\nwitness w w+{id}+{} http://{address}/\nquorum w\n",
         BASE64_STANDARD.encode(own_key)
@@ -298,7 +301,7 @@ async fn slow_witnesses_and_auditors_with_a_login_get_valid_proofs_after_retenti
 
     let authority = Authority::new();
     let key = files.public_key();
-    let (policy, mut verdicts) = witness_that_has_seen(seen, key).await;
+    let (policy, mut verdicts) = witness_that_has_seen(seen, &key).await;
     authority.enrol_lake(files.dir.path());
     let witnesses = Some(WitnessConfig { policy, interval: Duration::from_millis(100) });
     let config = LakeConfig { witnesses, ..service::config(files.dir.path().to_owned()) };
@@ -309,11 +312,13 @@ async fn slow_witnesses_and_auditors_with_a_login_get_valid_proofs_after_retenti
     let service = service::Service { authority, dir: files.dir, running };
     let reader = LakeReader::new(as_erin(&service).await);
     let report =
-        reader.verify_records(key, Default::default(), &|_, _| ()).await.expect("verified");
+        reader.verify_records(&key, Default::default(), &|_, _| ()).await.expect("verified");
     assert!(
         report.findings.is_empty() && report.removed == 10 && report.sealed >= 19,
         "{report:?}"
     );
-    let control = reader.verify_records(PublicKey([7; 32]), Default::default(), &|_, _| ()).await;
+    let control = reader
+        .verify_records(&writ_audit::PublicKey([7; 32]).into(), Default::default(), &|_, _| ())
+        .await;
     assert!(!control.is_ok_and(|it| it.findings.is_empty()), "with another key");
 }

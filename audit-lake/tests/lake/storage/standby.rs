@@ -54,7 +54,7 @@ impl<'a> Site<'a> {
     }
 
     fn key(&self) -> Arc<writ_audit::SigningKey> {
-        Arc::new(keys::load(&self.files.key_path()).expect("a key"))
+        Arc::new(keys::load(&self.files.key_path(), &writ_node::KeyFiles::PLAIN).expect("a key"))
     }
 
     fn follow(&self) -> Result<u64, StoreError> {
@@ -148,7 +148,7 @@ async fn slow_standby_catches_up_after_the_log_was_pruned_unless_it_has_another_
         "a standby writes nothing"
     );
     assert!(forked.follow().is_err_and(|it| it.to_string().contains("no commit in common")));
-    let report = verify(&west.files.lake(), &[east.files.public_key()]).expect("verified");
+    let report = verify(&west.files.lake(), &east.files.public_key()).expect("verified");
     assert!(report.is_intact() && report.sealed == 1_042, "{report}");
     place.0.set_fault(None);
     west.promote();

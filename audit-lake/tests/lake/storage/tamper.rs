@@ -10,7 +10,7 @@ use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use writ_audit::{ChainedRecord, DecisionKind, PublicKey, RecordBody, SigningKey};
+use writ_audit::{ChainedRecord, DecisionKind, RecordBody, SigningKey};
 use writ_audit_lake::storage::Lake;
 use writ_audit_lake::verify::{Finding, VerifyOptions, VerifyReport, verify, verify_with};
 use writ_lake_store::checkpoints;
@@ -38,7 +38,7 @@ pub async fn lake() -> Files {
 }
 
 pub fn verify_lake(files: &Files) -> VerifyReport {
-    verify(&files.lake(), &[files.public_key()]).expect("verified")
+    verify(&files.lake(), &files.public_key()).expect("verified")
 }
 
 fn file_name(path: &Path) -> String {
@@ -363,7 +363,7 @@ async fn external_checkpoint_reveals_a_rollback_of_table_and_checkpoints() {
     std::fs::remove_file(&paths[2]).expect("removed");
     std::fs::remove_file(&commit_files(&files)[3]).expect("removed");
     assert!(verify_lake(&files).is_intact(), "nothing in the lake itself can show this");
-    let keys: [PublicKey; 1] = [files.public_key()];
+    let keys = files.public_key();
     let report = verify_with(
         &files.lake(),
         &keys,
@@ -409,12 +409,11 @@ async fn tampering_inside_a_merged_file_is_reported() {
 }
 
 #[tokio::test]
-async fn verification_fails_with_a_wrong_or_missing_key() {
+async fn verification_fails_with_a_wrong_key() {
     let files = lake().await;
-    let other = SigningKey::from_seed(&[9; 32]).expect("seed").public_key();
-    let report = verify(&files.lake(), &[other]).expect("verified");
+    let other = SigningKey::from_seed(&[9; 32]).expect("seed").public_keys().clone();
+    let report = verify(&files.lake(), &other).expect("verified");
     assert!(!report.is_intact());
-    assert!(verify(&files.lake(), &[]).is_err(), "no key is an error, not a pass");
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use arrow::array::{ArrayRef, TimestampMicrosecondArray};
 use object_store::ObjectStoreExt;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use writ_audit::{PublicKey, SigningKey};
+use writ_audit::{CheckpointKeys, SigningKey};
 use writ_audit_lake::storage::Lake;
 use writ_audit_lake::verify;
 use writ_audit_lake::verify::{Finding, VerifyReport};
@@ -64,13 +64,13 @@ fn read_tree(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     tree
 }
 
-fn verify_lake(files: &Files, keys: &[PublicKey]) -> VerifyReport {
+fn verify_lake(files: &Files, keys: &CheckpointKeys) -> VerifyReport {
     verify::verify(&files.lake(), keys).expect("verified")
 }
 
 #[tokio::test]
 async fn directory_with_a_table_of_another_format_is_refused_and_left_untouched() {
-    let key = SigningKey::from_seed(&[9; 32]).expect("a seed").public_key();
+    let key = SigningKey::from_seed(&[9; 32]).expect("a seed").public_keys().clone();
     for ForeignTable { name, text, refusal } in foreign_tables() {
         let files = Files::new();
         let path = files.lake().join(name);
@@ -80,7 +80,7 @@ async fn directory_with_a_table_of_another_format_is_refused_and_left_untouched(
 
         let error = Lake::open(&files.config(QUICK), clock()).await.expect_err(name).to_string();
         assert!(error.contains(refusal) && error.contains("a new data directory"), "{error}");
-        let error = verify::verify(&files.lake(), &[key]).expect_err(name).to_string();
+        let error = verify::verify(&files.lake(), &key).expect_err(name).to_string();
         assert!(error.contains(refusal), "{error}");
 
         assert_eq!(read_tree(files.dir.path()), before);
@@ -111,7 +111,7 @@ async fn file_that_lacks_a_column_is_reported() {
     write_batch(&path, &batch);
     forge_log(&files, |_, _| ());
 
-    let findings = verify_lake(&files, &[files.public_key()]).findings;
+    let findings = verify_lake(&files, &files.public_key()).findings;
     let named = |finding: &Finding| matches!(finding, Finding::FileAltered { first: 6, .. });
     assert!(findings.iter().any(named), "{findings:?}");
 }
@@ -126,7 +126,7 @@ async fn receive_times_are_verified_against_checkpoint_times() {
         let times: ArrayRef = Arc::new(times.with_timezone("UTC"));
         write_batch(path, &replace_column(&batch, columns::RECEIVED_COLUMN, times));
         forge_log(&files, |_, _| ());
-        verify_lake(&files, &[files.public_key()]).findings
+        verify_lake(&files, &files.public_key()).findings
     };
     assert_eq!(set(Some(NOW.0)), []);
     for at in [Some(NOW.0 - 86_400_000_000), Some(NOW.0 + 86_400_000_000), None] {
@@ -179,7 +179,7 @@ async fn foreign_log_files_are_reported_but_do_not_block_startup() {
     let opened = files.open().await;
     append(&opened, "edge-3", Source::new("edge-3").statements(1)).await.expect("appended");
     opened.close().await.expect("closed");
-    let report = verify_lake(&files, &[files.public_key()]);
+    let report = verify_lake(&files, &files.public_key());
     let named = report.findings.iter().map(|finding| match finding {
         Finding::LogForeign { name } => name.as_str(),
         other => panic!("{other}"),

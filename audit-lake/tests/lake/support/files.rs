@@ -7,7 +7,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use arrow::util::display::array_value_to_string;
 use tempfile::TempDir;
-use writ_audit::{ChainedRecord, PublicKey};
+use writ_audit::{ChainedRecord, CheckpointKeys};
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::{CommitIntervals, IngestError, IngestPort};
 use writ_model::Timestamp;
@@ -41,7 +41,7 @@ impl Files {
         self.dir.path().join("keys/checkpoint.key")
     }
 
-    pub fn public_key(&self) -> PublicKey {
+    pub fn public_key(&self) -> CheckpointKeys {
         let path = writ_lake_store::checkpoints::keys::public_key_path(&self.key_path());
         writ_lake_store::checkpoints::keys::load_public(&path).expect("public key")
     }

@@ -7,7 +7,6 @@ mod papers;
 use std::path::Path;
 
 use serde_json::json;
-use writ_audit::PublicKey;
 use writ_evidence::options::{DORMANT_DAYS_DEFAULT, LEAVER_HOURS_DEFAULT, REVIEW_DAYS_DEFAULT};
 use writ_evidence::sample::{Population, draw_sample};
 use writ_evidence::verify::{self, TrustRoots, VerificationReport};
@@ -236,12 +235,15 @@ fn print_export_summary(format: OutputFormat, out: &Path, evidence: &Evidence) {
 
 /// Verifies a pack against the given key and anchors.
 fn verify_pack(dir: &Path, trusted: &args::Trusted) -> Result<VerificationReport> {
-    let keys: Vec<PublicKey> =
-        trusted.key.iter().map(|it| read_public_key(it)).collect::<Result<_>>()?;
+    let keys = trusted.key.as_deref().map(read_public_key).transpose()?;
     let policy = trusted.witness_policy.as_deref().map(read_policy).transpose()?;
     let anchors = parse_anchors(&trusted.anchor)?;
-    let trusted =
-        TrustRoots { keys: &keys, anchors: &anchors, witnesses: policy.as_ref(), version: VERSION };
+    let trusted = TrustRoots {
+        keys: keys.as_ref(),
+        anchors: &anchors,
+        witnesses: policy.as_ref(),
+        version: VERSION,
+    };
     verify::verify(&PackDirectory::new(dir), &trusted).map_err(|error| {
         Failure::other(format!("cannot read evidence pack {}: {error}", dir.display()))
     })
@@ -332,6 +334,9 @@ fn describe_verification(
         "The pack contains no key, so signatures were NOT checked. Use --key FILE."
     };
     lines.push(key_status.to_owned());
+    if report.is_key_retired {
+        lines.push("That key has since been retired. If it was stolen, trust this pack only with an anchor or with witnesses.".to_owned());
+    }
 
     lines.join("\n")
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use writ_audit::witness::CheckpointNote;
-use writ_audit::{PublicKey, SignedCheckpoint};
+use writ_audit::{CheckpointKeys, SignedCheckpoint};
 use writ_audit_lake::app::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
 use writ_lake_store::bucket::{Bucket, fetch};
 use writ_lake_store::checkpoints::{self, keys};
@@ -70,7 +70,7 @@ impl StoredLake {
     fn verify_directory(
         &self,
         dir: &Path,
-        key: PublicKey,
+        key: &CheckpointKeys,
         tree_sizes: &[u64],
     ) -> Result<VerifyReport> {
         let reporter = ProgressReporter::new();
@@ -81,7 +81,7 @@ impl StoredLake {
             since: self.since,
             progress: &progress,
         };
-        writ_audit_lake::verify::verify_with(&tables_directory(dir), &[key], options)
+        writ_audit_lake::verify::verify_with(&tables_directory(dir), key, options)
             .map_err(to_failure)
     }
 
@@ -93,7 +93,7 @@ impl StoredLake {
     fn verify_bucket(
         &self,
         bucket: &Bucket,
-        key: PublicKey,
+        key: &CheckpointKeys,
         tree_sizes: &[u64],
     ) -> Result<(VerifyReport, Option<String>)> {
         // The copy contains audit records, so only this user may read it.
@@ -131,7 +131,7 @@ impl StoredLake {
 }
 
 impl LakeSource for StoredLake {
-    async fn own_key(&self) -> Result<PublicKey> {
+    async fn own_key(&self) -> Result<CheckpointKeys> {
         match &self.location {
             LakeLocation::Directory(dir) => {
                 keys::load_public(&keys::public_key_path(&dir.join(CHECKPOINT_KEY_FILE)))
@@ -152,7 +152,11 @@ impl LakeSource for StoredLake {
 
     /// Verifies the audit log's files, in a directory or a bucket, against the signing `key`. The
     /// result has the Merkle root at each of `tree_sizes`, for the caller to compare with its own.
-    async fn verify(&self, key: PublicKey, tree_sizes: BTreeSet<u64>) -> Result<VerifiedLake> {
+    async fn verify(
+        &self,
+        key: &CheckpointKeys,
+        tree_sizes: BTreeSet<u64>,
+    ) -> Result<VerifiedLake> {
         // `not_excluded` names tampering that could not be checked for. This happens if a bucket's
         // version history is unavailable.
         let sizes = Vec::from_iter(tree_sizes);

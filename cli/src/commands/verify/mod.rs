@@ -10,7 +10,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use writ_audit::witness::{CheckpointNote, WitnessPolicy, WitnessTestimony};
-use writ_audit::{MerkleHash, PublicKey};
+use writ_audit::{CheckpointKeys, MerkleHash};
 use writ_evidence::Anchor;
 
 use crate::args::VerifyArgs;
@@ -27,13 +27,14 @@ const WITHOUT_ASKING: &str =
 /// A way to read a lake.
 trait LakeSource {
     /// Returns the key that the lake says it signs with.
-    async fn own_key(&self) -> Result<PublicKey>;
+    async fn own_key(&self) -> Result<CheckpointKeys>;
 
     /// Returns the latest notes for witnesses.
     async fn latest_notes(&self) -> Result<Vec<CheckpointNote>>;
 
     /// Verifies the records against `key`, and returns the roots at `tree_sizes` with the result.
-    async fn verify(&self, key: PublicKey, tree_sizes: BTreeSet<u64>) -> Result<VerifiedLake>;
+    async fn verify(&self, key: &CheckpointKeys, tree_sizes: BTreeSet<u64>)
+    -> Result<VerifiedLake>;
 }
 
 /// The result of verifying a lake's records.
@@ -146,7 +147,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &VerifyArgs) -> Result<
 }
 
 /// Reads a public checkpoint key.
-pub(crate) fn read_public_key(path: &Path) -> Result<PublicKey> {
+pub(crate) fn read_public_key(path: &Path) -> Result<CheckpointKeys> {
     let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
     text.parse().map_err(|error| file_error(path, error))
 }
@@ -161,10 +162,17 @@ async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<Ve
     let witness_policy = args.witness_policy.as_deref().map(witnesses::read_policy).transpose()?;
     let key = match &args.key {
         Some(path) => read_public_key(path)?,
-        None => source.own_key().await?,
+        None => {
+            // The lake could list any retired key, so a policy must have that one too.
+            let mut keys = source.own_key().await?;
+            if let Some(policy) = &witness_policy {
+                keys.retired.retain(|retired| policy.lake_with_key(retired.key).is_ok());
+            }
+            keys
+        }
     };
     let testimony = match &witness_policy {
-        Some(witness_policy) => Some(collect_testimony(source, witness_policy, key, args).await?),
+        Some(witness_policy) => Some(collect_testimony(source, witness_policy, &key, args).await?),
         None => None,
     };
 
@@ -173,7 +181,12 @@ async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<Ve
     let witnessed_sizes = testimony.iter().flat_map(WitnessTestimony::tree_sizes);
     let anchored_sizes = anchors.iter().map(|anchor| anchor.records);
     let tree_sizes = witnessed_sizes.chain(anchored_sizes).collect();
-    let mut lake = source.verify(key, tree_sizes).await?;
+    let mut lake = source.verify(&key, tree_sizes).await?;
+
+    // Whoever has a retired key could have written everything up to its rotation.
+    if key.is_before_last_rotation(lake.sealed) {
+        lake.add_finding("the lake has no records from after the last key rotation: it has not been started since, or it was rolled back or rewritten with a retired key".to_owned());
+    }
 
     for anchor in &anchors {
         lake.check_anchor(anchor);
@@ -200,10 +213,11 @@ async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<Ve
 async fn collect_testimony<'p>(
     source: &impl LakeSource,
     policy: &'p WitnessPolicy,
-    key: PublicKey,
+    key: &CheckpointKeys,
     args: &VerifyArgs,
 ) -> Result<WitnessTestimony<'p>> {
-    let origin = policy.lake_with_key(key).map_err(|error| Failure::other(error.to_string()))?;
+    let origin =
+        policy.lake_with_key(key.current).map_err(|error| Failure::other(error.to_string()))?;
     let mut testimony = WitnessTestimony::new(policy, origin);
     testimony.add_notes(source.latest_notes().await?);
 

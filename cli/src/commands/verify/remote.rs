@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use writ_audit::PublicKey;
+use writ_audit::CheckpointKeys;
 use writ_audit::witness::CheckpointNote;
 use writ_lake_client::LakeReader;
 use writ_lake_client::verification::RemoteReport;
@@ -34,7 +34,7 @@ impl RemoteLake {
 }
 
 impl LakeSource for RemoteLake {
-    async fn own_key(&self) -> Result<PublicKey> {
+    async fn own_key(&self) -> Result<CheckpointKeys> {
         Ok(self.0.latest_checkpoint().await?.1)
     }
 
@@ -45,7 +45,11 @@ impl LakeSource for RemoteLake {
 
     /// Verifies the audit log of a running lake by querying its records, and checks the signatures
     /// against `key`. The result has the Merkle root at each of `tree_sizes`.
-    async fn verify(&self, key: PublicKey, tree_sizes: BTreeSet<u64>) -> Result<VerifiedLake> {
+    async fn verify(
+        &self,
+        key: &CheckpointKeys,
+        tree_sizes: BTreeSet<u64>,
+    ) -> Result<VerifiedLake> {
         let Self(reader) = self;
         let progress = ProgressReporter::new();
         let on_progress = |done, total| progress.report("verified up to record", done, total);

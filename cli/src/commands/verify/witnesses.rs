@@ -29,7 +29,7 @@ pub(crate) fn print_log_line(
     origin: &str,
     key: &Path,
 ) -> Result<CommandOutcome> {
-    let key = VerifierKey::for_lake(origin, super::read_public_key(key)?)
+    let key = VerifierKey::for_lake(origin, super::read_public_key(key)?.current)
         .map_err(|it| Failure::usage(format!("invalid origin: {it}")))?;
     print_result(
         settings.format,

@@ -60,6 +60,11 @@ pub enum FleetCommand {
     /// Records that the log was restored from a backup, and that later events are lost. Only the
     /// system may submit this.
     GoOnFromCopy,
+    /// Reports the cryptographic modules that the nodes use. Only the system may submit this.
+    #[serde(skip)]
+    ReportCryptoModules {
+        modules: std::collections::BTreeSet<String>,
+    },
     /// Reports that a node holds a configuration that the log lacks. `is_declared` is true if an operator has declared a
     /// restore. Only the system may submit this.
     #[serde(skip)]

@@ -53,6 +53,7 @@ impl Event {
             | Self::NodeRemoved { .. }
             | Self::EpochPassed { .. }
             | Self::LogRestored {}
+            | Self::CryptoModulesChanged { .. }
             | Self::ClockSetBack { .. }
             | Self::AdministratorChanged { .. }
             | Self::ControlNodeInvited { .. }

@@ -215,6 +215,10 @@ pub enum Event {
     },
     /// The log was restored from an older backup, and later events are lost.
     LogRestored {},
+    /// From now on, each node uses one of these cryptographic modules.
+    CryptoModulesChanged {
+        modules: std::collections::BTreeSet<String>,
+    },
     /// The leader's clock went back from `from` to the time of this event.
     ClockSetBack {
         from: Timestamp,

@@ -153,6 +153,7 @@ impl Event {
             | Self::TokenIssued { .. }
             | Self::RunEnded { .. }
             | Self::LogRestored {}
+            | Self::CryptoModulesChanged { .. }
             | Self::AdministratorChanged { .. }
             | Self::ControlNodeInvited { .. }
             | Self::ControlNodeJoined { .. }

@@ -97,6 +97,7 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ClusterBootstrapped { cluster } => state.cluster.clone_from(cluster),
         Event::LevelRaised { level, .. } => state.log.level = *level,
         Event::EpochPassed { event, .. } => restore::apply_epoch_passed(state, at, *event),
+        Event::CryptoModulesChanged { modules } => state.log.crypto_modules.clone_from(modules),
         Event::LogRestored {} => restore::apply_log_restored(state, at),
         Event::ClockSetBack { from } => clock::apply_set_back(state, envelope, *from),
         Event::ControlNodeInvited { .. } => cluster::apply_node_invited(state, envelope),

@@ -66,6 +66,8 @@ pub struct LogStatus {
     pub nodes: ControlNodes,
     /// The rotation of the keys that those nodes share.
     pub keys: KeyRotation,
+    /// The cryptographic modules that the nodes have reported.
+    pub crypto_modules: std::collections::BTreeSet<String>,
     /// The channels that consume the log.
     pub notifications: NotificationState,
     /// The detections that examine the audit log, their alerts, and the disclosure index.
@@ -78,6 +80,7 @@ impl Default for LogStatus {
     fn default() -> Self {
         Self {
             level: FIRST_FORMAT_LEVEL,
+            crypto_modules: Default::default(),
             clock: LogClock::default(),
             diverged: None,
             node_ahead: None,

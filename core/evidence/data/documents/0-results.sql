@@ -64,7 +64,8 @@ INSERT INTO kinds VALUES
     ('guessing', 'review', 'connections_refused'),
     ('no-other-way-in', 'review', 'server_roles'),
     ('refused-commands', 'review', 'refused_commands'),
-    ('log-readers', 'review', 'record_reads');
+    ('log-readers', 'review', 'record_reads'),
+    ('cryptography', 'review', 'crypto_modules');
 -- SOC 2 prescribes none of these.
 DELETE FROM kinds WHERE id IN ('second-factor', 'session-limits', 'login-notice') AND (SELECT framework FROM pack) = 'soc2';
 DELETE FROM found WHERE id NOT IN (SELECT id FROM kinds);

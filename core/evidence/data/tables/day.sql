@@ -16,6 +16,7 @@ CREATE TEMP VIEW connections_refused AS SELECT t.* FROM settings CROSS JOIN main
 CREATE TEMP VIEW account_changes     AS SELECT t.* FROM settings CROSS JOIN main.account_changes t     ON time >= period_start AND time < period_end;
 CREATE TEMP VIEW rule_changes        AS SELECT t.* FROM settings CROSS JOIN main.rule_changes t        ON time >= period_start AND time < period_end;
 CREATE TEMP VIEW refused_commands    AS SELECT t.* FROM settings CROSS JOIN main.refused_commands t    ON time >= period_start AND time < period_end;
+CREATE TEMP VIEW crypto_modules      AS SELECT t.* FROM settings CROSS JOIN main.crypto_modules t      ON time >= period_start AND time < period_end;
 CREATE TEMP VIEW record_reads        AS SELECT t.* FROM settings CROSS JOIN main.record_reads t        ON time >= period_start AND time < period_end;
 CREATE TEMP VIEW approval_uses       AS SELECT t.* FROM settings CROSS JOIN main.approval_uses t       ON substr(used_at, 1, 10) = day;
 CREATE TEMP VIEW server_sessions     AS SELECT t.* FROM settings CROSS JOIN main.server_sessions t     USING (day);

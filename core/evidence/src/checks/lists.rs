@@ -187,3 +187,15 @@ pub(super) const LOG_READERS: TestDefinition = TestDefinition {
         collect_findings(&tables.record_reads, |_| true, |row| Some(row.reader.to_string()))
     },
 };
+
+pub(super) const CRYPTOGRAPHY: TestDefinition = TestDefinition {
+    id: "cryptography",
+    kind: TestKind::Review,
+    title: "Cryptographic modules and FIPS mode",
+    population: "crypto_modules",
+    count_sql: "SELECT count(*) AS cases FROM crypto_modules",
+    sql: "SELECT DISTINCT modules AS item FROM crypto_modules",
+    run: |tables| {
+        collect_findings(&tables.crypto_modules, |_| true, |row| Some(row.modules.to_string()))
+    },
+};

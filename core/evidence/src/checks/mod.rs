@@ -470,6 +470,7 @@ pub const CHECKS: &[TestDefinition] = &[
     lists::DIRECT_LOGINS,
     lists::REFUSED_COMMANDS,
     lists::LOG_READERS,
+    lists::CRYPTOGRAPHY,
 ];
 
 /// Returns a test's SQL file: the title, the population query and the item query.

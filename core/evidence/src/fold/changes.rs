@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{TimedEvent, json_str_at, json_strings_at};
 use crate::checks::EMERGENCY_ACCESS;
 use crate::moment::Moment;
-use crate::tables::{AccountChange, PeriodSettings, RefusedCommand, RuleChange};
+use crate::tables::{AccountChange, CryptoModules, PeriodSettings, RefusedCommand, RuleChange};
 use crate::text::{StringInterner, join_commas};
 
 /// Replays the control plane's `events`, and returns the rows for the changes in the audit period:
@@ -84,6 +84,29 @@ fn account_change_row(
         after: after.into(),
         approval_id: names.intern(approval_id),
     }
+}
+
+/// Returns the last report of the cryptographic modules before the period, and each one in it.
+pub(super) fn crypto_module_rows(
+    events: &[TimedEvent],
+    settings: &PeriodSettings,
+) -> Vec<CryptoModules> {
+    let mut rows = Vec::new();
+    for event in events.iter().filter(|event| event.body.kind == "crypto_modules_changed") {
+        if event.at < settings.period_start {
+            rows.clear();
+        }
+
+        let payload = event.payload();
+        let listed = payload.get("modules").and_then(Value::as_array).into_iter().flatten();
+        let modules: Vec<&str> = listed.filter_map(Value::as_str).collect();
+        rows.push(CryptoModules {
+            time: event.at,
+            event_seq: event.body.event_seq,
+            modules: modules.join(",").as_str().into(),
+        });
+    }
+    rows
 }
 
 /// Returns the commands denied in the period.

@@ -145,6 +145,7 @@ impl DailyHistory<'_, '_> {
             account_changes: rows_of_day(&tables.account_changes, |row| row.time, &day),
             rule_changes: rows_of_day(&tables.rule_changes, |row| row.time, &day),
             refused_commands: rows_of_day(&tables.refused_commands, |row| row.time, &day),
+            crypto_modules: rows_of_day(&tables.crypto_modules, |row| row.time, &day),
             record_reads: rows_of_day(&tables.record_reads, |row| row.time, &day),
             server_roles: tables.server_roles.clone(),
             deployments: tables.deployments.clone(),

@@ -382,6 +382,7 @@ impl<'s> RecordFold<'s> {
             accounts,
             account_changes,
             rule_changes,
+            crypto_modules: changes::crypto_module_rows(&events, settings),
             refused_commands: changes::refused_command_rows(&events, settings, &mut names),
             streams: streams.stream_rows(&edges, settings, is_day),
             server_sessions: servers.daily_rows(settings, &mut names),

@@ -222,6 +222,16 @@ pub struct RuleChange {
     pub summary: SharedStr,
 }
 
+/// The cryptographic modules that the nodes used from some time on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct CryptoModules {
+    pub time: Moment,
+    pub event_seq: u64,
+    /// The name, version and mode of each module, separated by commas.
+    pub modules: SharedStr,
+}
+
 /// A denied administrative command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
@@ -289,6 +299,7 @@ pub struct PopulationTables {
     pub account_changes: Vec<AccountChange>,
     pub rule_changes: Vec<RuleChange>,
     pub refused_commands: Vec<RefusedCommand>,
+    pub crypto_modules: Vec<CryptoModules>,
     pub streams: Vec<StreamRow>,
     pub server_sessions: Vec<ServerDay>,
     pub server_roles: Vec<ServerRole>,
@@ -347,6 +358,7 @@ impl PopulationTables {
             "account_changes" => &self.account_changes,
             "rule_changes" => &self.rule_changes,
             "refused_commands" => &self.refused_commands,
+            "crypto_modules" => &self.crypto_modules,
             "streams" => &self.streams,
             "server_sessions" => &self.server_sessions,
             "server_roles" => &self.server_roles,

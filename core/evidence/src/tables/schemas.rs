@@ -188,6 +188,10 @@ pub const TABLE_SCHEMAS: &[TableShape] = &[
         ],
     },
     TableShape {
+        name: "crypto_modules",
+        columns: &[("time", TIME), ("event_seq", NUMBER), ("modules", TEXT)],
+    },
+    TableShape {
         name: "streams",
         columns: &[
             ("source", TEXT),

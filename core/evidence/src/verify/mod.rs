@@ -12,7 +12,7 @@ use std::thread::{self, ScopedJoinHandle};
 
 use diff::FileComparer;
 use gzip::StrictGzipReader;
-use writ_audit::PublicKey;
+use writ_audit::CheckpointKeys;
 use writ_audit::witness::{CosignedTree, WitnessPolicy};
 use writ_model::crypto::Sha256;
 
@@ -65,7 +65,7 @@ impl fmt::Display for VerificationFailure {
 #[derive(Debug, Default)]
 pub struct TrustRoots<'t> {
     /// The lake's public keys.
-    pub keys: &'t [PublicKey],
+    pub keys: Option<&'t CheckpointKeys>,
     /// Anchors that the auditor recorded earlier.
     pub anchors: &'t [Anchor],
     /// The witnesses, a quorum of which must have cosigned the records.
@@ -77,6 +77,8 @@ pub struct TrustRoots<'t> {
 /// The result of verifying a pack.
 #[derive(Debug, Default)]
 pub struct VerificationReport {
+    /// True if the auditor's keys show that the last checkpoint's key has since been retired.
+    pub is_key_retired: bool,
     /// The failures. The pack is intact if this is empty.
     pub findings: Vec<VerificationFailure>,
     /// The pack's content, if its records could be read.
@@ -369,8 +371,9 @@ fn fold_and_verify_records(
     }
 
     // If the auditor supplied keys, one of them must have signed each checkpoint.
-    if !trusted.keys.is_empty() {
-        let signature_errors = checkpoints.check_signatures(trusted.keys);
+    if let Some(keys) = trusted.keys {
+        report.is_key_retired = keys.current.id() != checkpoints.last.key;
+        let signature_errors = checkpoints.check_signatures(keys);
         for error in &signature_errors {
             report.add_failure(MANIFEST_FILE, error);
         }

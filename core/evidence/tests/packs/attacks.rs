@@ -187,10 +187,13 @@ fn slow_a_rewritten_and_re_signed_history_fails_the_anchor_check() {
     let (lake, first, last) = Lake::sample_quarter();
     let anchor = Anchor::from_checkpoint(&first.content, &first.key);
     let check = |pack: &Pack, key: &SigningKey, anchor: &Anchor| {
-        let keys = [key.public_key()];
         let anchors = [anchor.clone()];
-        let trusted =
-            TrustRoots { keys: &keys, anchors: &anchors, witnesses: None, version: VERSION };
+        let trusted = TrustRoots {
+            keys: Some(key.public_keys()),
+            anchors: &anchors,
+            witnesses: None,
+            version: VERSION,
+        };
         let findings = verify(pack, &trusted).expect("read").findings;
         let (code, text) = run_script(pack, &["--anchor", &anchor.to_string()]);
         assert_eq!(code, i32::from(!findings.is_empty()), "{findings:?}: {text}");
@@ -215,11 +218,12 @@ fn slow_a_rewritten_and_re_signed_history_fails_the_anchor_check() {
     // Another key is told as well, and an anchor that no subtree ends at.
     let (pack, _) = Pack::export(&lake, &first, &last, &export_options(false), [].into());
     let other = SigningKey::from_seed(&[9; 32]).expect("a seed");
-    let keys = [other.public_key()];
     let version = VERSION;
-    let verdict =
-        verify(&pack, &TrustRoots { keys: &keys, anchors: &[], witnesses: None, version })
-            .expect("read");
+    let verdict = verify(
+        &pack,
+        &TrustRoots { keys: Some(other.public_keys()), anchors: &[], witnesses: None, version },
+    )
+    .expect("read");
     assert_eq!(verdict.findings.len(), 2, "{:?}", verdict.findings);
     assert!(Moment::from_micros(0) < Moment::from_micros(1));
 }
@@ -255,7 +259,7 @@ fn an_anchor_before_the_period_verifies_only_if_given_at_export() {
         let borders = borders.iter().copied().collect();
         let (pack, _) = Pack::export(&whole, &first, &last, &export_options(false), borders);
         let trusted =
-            TrustRoots { keys: &[], anchors: &anchors, witnesses: None, version: VERSION };
+            TrustRoots { keys: None, anchors: &anchors, witnesses: None, version: VERSION };
         verify(&pack, &trusted).expect("read").findings
     };
     assert_eq!(check(&[41]), []);

@@ -33,6 +33,7 @@ fn fixture_tables() -> PopulationTables {
         accounts: fixture_rows("accounts"),
         account_changes: fixture_rows("account_changes"),
         rule_changes: fixture_rows("rule_changes"),
+        crypto_modules: fixture_rows("crypto_modules"),
         refused_commands: fixture_rows("refused_commands"),
         streams: fixture_rows("streams"),
         server_sessions: fixture_rows("server_sessions"),

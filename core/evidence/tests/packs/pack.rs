@@ -69,7 +69,7 @@ impl Pack {
         let seals = CheckpointRange {
             first: Some(first.clone()),
             last: last.clone(),
-            key: Some(lake.key.public_key()),
+            key: Some(lake.key.public_key().into()),
             cosigned: None,
         };
         let files = Rc::new(RefCell::new(Self::default()));

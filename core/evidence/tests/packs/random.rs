@@ -159,6 +159,7 @@ fn random_other_event(dice: &mut Dice) -> (String, Value) {
             json!({"name": edge, "kind": dice.pick(&["edge", "lake"]), "gap": dice.pick(&["", "", "replaced"])}),
         ),
         11 => ("node_removed", json!({ "name": edge, "gap": dice.pick(&["", "it had records"]) })),
+        12 if dice.one_in(3) => ("crypto_modules_changed", json!({"modules": ["AWS-LC 5", text]})),
         12 => ("command_refused", json!({"command": text, "reason": dice.pick(TEXTS)})),
         13 => ("policies_applied", json!({ "files": files })),
         14 => ("classification_detected", json!({"database": text, "columns": files})),

@@ -11,6 +11,7 @@ use aws_lc_rs::{constant_time, digest, hmac};
 
 /// The length of a SHA-256 hash, in bytes.
 pub const SHA256_BYTES: usize = 32;
+const FIPS_MODULE_NAME: &str = "AWS-LC-FIPS";
 
 /// A SHA-256 computation.
 #[derive(Clone)]
@@ -89,34 +90,24 @@ fn to_array<const N: usize>(output: &[u8]) -> [u8; N] {
     array
 }
 
-/// The cryptographic module that a process uses.
-#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct CryptoModule {
-    /// The version of AWS-LC, such as `4.2.0`.
-    pub version: String,
-    /// True if it is the FIPS module, which has passed its self-tests.
-    pub is_fips: bool,
-}
-
-impl CryptoModule {
-    /// Returns the module of this process.
-    #[must_use]
-    pub fn current() -> Self {
-        Self { version: aws_lc_rs::awslc_version().to_owned(), is_fips: is_fips_mode() }
+/// Returns the name, version and mode of this process's cryptographic module.
+#[must_use]
+pub fn module_description() -> String {
+    let version = aws_lc_rs::awslc_version();
+    if is_fips_mode() {
+        format!("{FIPS_MODULE_NAME} {version} (FIPS mode)")
+    } else {
+        format!("AWS-LC {version} (not in FIPS mode)")
     }
 }
 
-impl fmt::Display for CryptoModule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_fips {
-            write!(f, "AWS-LC-FIPS {}, FIPS mode", self.version)
-        } else {
-            write!(f, "AWS-LC {}, not in FIPS mode", self.version)
-        }
-    }
+/// Returns true if a process's [`module_description`] says that it is in FIPS mode.
+#[must_use]
+pub fn describes_fips_mode(description: &str) -> bool {
+    description.starts_with(FIPS_MODULE_NAME)
 }
 
-/// Returns true if this process uses the FIPS module.
+/// Returns true if this process uses the FIPS module, and that has passed its self-tests.
 #[must_use]
 pub fn is_fips_mode() -> bool {
     aws_lc_rs::try_fips_mode().is_ok()

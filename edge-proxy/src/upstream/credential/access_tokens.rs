@@ -10,10 +10,9 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
+use writ_node::secrets::store::{self, StoreError, build_http_client, non_empty_env};
 
-use super::store::{
-    self, SecretLifetime, StoreAnswer, StoreError, StoredLogin, build_http_client, non_empty_env,
-};
+use super::store::{SecretLifetime, StoreAnswer, StoredLogin};
 
 /// The scope that allows a database login and nothing else.
 const CLOUD_SQL_SCOPE: &str = "https://www.googleapis.com/auth/sqlservice.login";

@@ -58,7 +58,7 @@ pub struct CredentialSources {
     pub connection_counts: ConnectionCounters,
     pub(crate) chosen_servers: ChosenServers,
     allowed: CredentialAllowList,
-    aws: aws::AwsIdentity,
+    aws: aws::AwsLogins,
     cloud_cache: SecretCache,
 }
 

@@ -80,6 +80,7 @@ impl SimulatedEdge {
             ca_file: admin.ca.clone(),
             join_token: Some(admin.issue_edge_join_token().await?),
             data_dir: root.join(edge_name(number)),
+            key_files: writ_node::KeyFiles::PLAIN,
         };
         let connector =
             SubscriptionConnector::new(&config.control_plane, &enroll_or_load(&config).await?)?;

@@ -81,6 +81,8 @@ pub(super) fn decide(
         // the log has. These commands record that, or report records that differ from the lake's.
         FleetCommand::PassEpoch { node_version, node_config } => require_node_caller(state, actor)
             .map(|_| advance_epoch_past(state, at, *node_version, node_config.as_deref())),
+        FleetCommand::ReportCryptoModules { modules } => require_system_caller(actor)
+            .map(|()| vec![Event::CryptoModulesChanged { modules: modules.clone() }]),
         FleetCommand::GoOnFromCopy => declare_restore(state, actor),
         FleetCommand::NoteNodeAhead { node, node_version, is_declared } => {
             require_system_caller(actor)?;

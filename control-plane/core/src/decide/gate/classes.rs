@@ -62,6 +62,7 @@ macro_rules! node_reports {
             | Event::RunEnded { .. }
             | Event::EpochPassed { .. }
             | Event::LogRestored {}
+            | Event::CryptoModulesChanged { .. }
             | Event::RecordsDiverged { .. }
             | Event::ChannelAdvanced { .. }
             | Event::EdgeFellSilent { .. }

@@ -224,6 +224,7 @@ fn is_fleet_command_exempt(command: &FleetCommand, event: &Event) -> bool {
         FleetCommand::Enroll { .. }
         | FleetCommand::RenewNode { .. }
         | FleetCommand::GoOnFromCopy
+        | FleetCommand::ReportCryptoModules { .. }
         | FleetCommand::NoteNodeAhead { .. }
         | FleetCommand::ReportDivergence { .. }
         | FleetCommand::ReportLogDiverged { .. } => false,

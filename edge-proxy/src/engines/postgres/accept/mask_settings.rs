@@ -38,8 +38,13 @@ mod tests {
         admin.query(table).await.expect("a table");
         admin.query("VACUUM ANALYZE people").await.expect("clean");
         let dir = tempfile::tempdir().expect("a directory");
-        let key =
-            MaskKey::open(None, dir.path(), &|bytes: &mut [u8]| bytes.fill(7)).expect("a key");
+        let key = MaskKey::open(
+            None,
+            dir.path(),
+            &|bytes: &mut [u8]| bytes.fill(7),
+            &writ_node::KeyFiles::PLAIN,
+        )
+        .expect("a key");
         for (hides, scan) in [(false, "Index Only Scan"), (true, "Seq Scan")] {
             let parameters: Vec<_> = mask_parameters(&key, hides).collect();
             let limits = ConnectLimits::default();

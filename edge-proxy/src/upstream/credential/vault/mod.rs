@@ -1,55 +1,26 @@
 //! Reads passwords from HashiCorp Vault: a field of a KV version 2 secret, or a static role's login.
 
-use std::fmt;
-use std::net::IpAddr;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use reqwest::StatusCode;
-use reqwest::header::HeaderValue;
 use writ_model::credential::VaultRef;
-use writ_node::http_client::{self, ProxyUse};
+use writ_node::secrets::store::StoreError;
+use writ_node::secrets::vault::VaultServer;
+pub use writ_node::secrets::vault::{VaultAddressError, VaultConfig};
 
-use super::store::{self, SecretCache, SecretLifetime, StoreAnswer, StoreError, StoredLogin};
-
-/// The settings for connecting to Vault.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VaultConfig {
-    /// `https://host:port`, or `http://` with a loopback address, such as that of a Vault agent.
-    pub address: String,
-    /// The token file. It is read for each request, so renewing the token only requires replacing
-    /// the file.
-    pub token_file: PathBuf,
-    /// A PEM file of CAs to trust instead of the system's.
-    pub ca_file: Option<PathBuf>,
-    /// The Vault namespace, if namespaces are used.
-    pub namespace: Option<String>,
-}
+use super::store::{SecretCache, SecretLifetime, StoreAnswer, StoredLogin};
 
 /// A Vault client with a cache of recently read secrets.
+#[derive(Debug)]
 pub struct VaultClient {
-    config: VaultConfig,
-    address: VaultAddress,
+    server: VaultServer,
     cache: SecretCache,
-}
-
-struct VaultAddress {
-    tls: bool,
-    host: String,
-    port: u16,
-}
-
-impl fmt::Debug for VaultClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Vault({})", self.config.address)
-    }
 }
 
 impl VaultClient {
     /// Creates a client with an empty cache. The error describes the invalid setting.
     pub fn new(config: VaultConfig) -> Result<Self, VaultAddressError> {
-        let address = VaultAddress::parse(&config.address)?;
-        Ok(Self { config, address, cache: SecretCache::default() })
+        Ok(Self { server: VaultServer::new(config)?, cache: SecretCache::default() })
     }
 
     /// Returns the secret that `reference` names. Rereads it if the cached copy is stale or `again`
@@ -71,43 +42,8 @@ impl VaultClient {
     }
 
     async fn request_secret(&self, reference: &VaultRef) -> StoreAnswer {
-        let url = self.address.url(reference);
-        let client = self.build_http_client(&url).await.map_err(StoreError::Unavailable)?;
-        let mut request = client
-            .get(url)
-            .header("X-Vault-Request", "true")
-            .header("X-Vault-Token", self.read_token().await?);
-        if let Some(namespace) = &self.config.namespace {
-            request = request.header("X-Vault-Namespace", namespace);
-        }
-        let (status, answer) = store::fetch_json(request).await?;
+        let (status, answer) = self.server.request(reference.path(), None).await?;
         login_from_response(reference, status, &answer)
-    }
-
-    /// Builds a client for one request, so that replacing the CA file needs no restart.
-    async fn build_http_client(&self, url: &str) -> Result<reqwest::Client, String> {
-        let unusable =
-            |why: &dyn fmt::Display| format!("cannot be verified ({why}); check vault_ca_file");
-        let ca_pem = match &self.config.ca_file {
-            Some(file) => Some(tokio::fs::read(file).await.map_err(|error| unusable(&error))?),
-            None => None,
-        };
-        http_client::builder(url, ca_pem.as_deref(), ProxyUse::ForHttps)
-            .map_err(|error| error.to_string())
-            .and_then(|builder| builder.build().map_err(http_client::describe_error))
-            .map_err(|why| unusable(&why))
-    }
-
-    async fn read_token(&self) -> Result<HeaderValue, StoreError> {
-        let file = &self.config.token_file;
-        let token = tokio::fs::read_to_string(file).await.map_err(|error| {
-            let file = file.display();
-            StoreError::Unavailable(format!("cannot be queried: {file} cannot be read ({error})"))
-        })?;
-        let mut token = HeaderValue::from_str(token.trim())
-            .map_err(|_| StoreError::Refused(format!("{} holds no token", file.display())))?;
-        token.set_sensitive(true);
-        Ok(token)
     }
 }
 
@@ -172,55 +108,6 @@ fn password_from_fields<'a>(
         Some(password) if !password.is_empty() => Ok(password),
         _ if fields.is_null() => refused("has no such secret, or its version was deleted".into()),
         _ => refused(format!("has no string value in the secret's field {}", reference.field())),
-    }
-}
-
-/// The reason why `vault_address` is invalid. Each variant holds the address.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum VaultAddressError {
-    /// The address is not an HTTP URL without a path.
-    #[error("vault_address {0:?} is not https://HOST:PORT")]
-    Malformed(String),
-    /// The address contains a user name.
-    #[error("vault_address {0:?} must not contain a user name; the token identifies the edge")]
-    HasUserName(String),
-    /// The address is on another machine and does not use TLS.
-    #[error("vault_address {0:?} would send the token in clear text; use https")]
-    Unencrypted(String),
-}
-
-impl VaultAddress {
-    /// Returns the URL of the secret that `reference` names.
-    fn url(&self, reference: &VaultRef) -> String {
-        let Self { tls, host, port } = self;
-        let scheme = if *tls { "https" } else { "http" };
-        let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
-        format!("{scheme}://{host}:{port}/v1/{}", reference.path())
-    }
-
-    fn parse(text: &str) -> Result<Self, VaultAddressError> {
-        let (tls, rest) = match text.split_once("://") {
-            Some(("https", rest)) => (true, rest),
-            Some(("http", rest)) => (false, rest),
-            _ => return Err(VaultAddressError::Malformed(text.to_owned())),
-        };
-
-        let rest = rest.strip_suffix('/').unwrap_or(rest);
-        let authority: axum::http::uri::Authority =
-            rest.parse().map_err(|_| VaultAddressError::Malformed(text.to_owned()))?;
-        if rest.contains('@') {
-            return Err(VaultAddressError::HasUserName(text.to_owned()));
-        }
-
-        let host = authority.host().trim_matches(['[', ']']).to_owned();
-        let loopback =
-            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-        if !tls && !loopback {
-            return Err(VaultAddressError::Unencrypted(text.to_owned()));
-        }
-
-        let port = authority.port_u16().unwrap_or(if tls { 443 } else { 80 });
-        Ok(Self { tls, host, port })
     }
 }
 

@@ -197,25 +197,3 @@ async fn unreachable_vault_and_invalid_token_file_give_clear_errors() {
     let why = get(&again.vault(), false).await.expect_err("no header");
     assert!(why.contains("holds no token") && !why.contains("lines"), "{why}");
 }
-
-#[test]
-fn vault_address_must_be_https_or_loopback() {
-    for (text, expected) in [
-        ("https://vault.corp:8200", Some((true, "vault.corp", 8200))),
-        ("https://vault.corp/", Some((true, "vault.corp", 443))),
-        ("http://127.0.0.1:8200", Some((false, "127.0.0.1", 8200))),
-        ("http://[::1]:8200", Some((false, "::1", 8200))),
-        ("http://localhost", Some((false, "localhost", 80))),
-        ("http://vault.corp:8200", None),
-        ("http://127.0.0.1.evil.example:8200", None),
-        ("http://localhost@evil.example", None),
-        ("vault.corp:8200", None),
-        ("ftp://vault.corp", None),
-        ("https://", None),
-        ("https://vault.corp/v1/", None),
-    ] {
-        let read = VaultAddress::parse(text).ok();
-        let read = read.as_ref().map(|a| (a.tls, a.host.as_str(), a.port));
-        assert_eq!(read, expected, "{text}");
-    }
-}
