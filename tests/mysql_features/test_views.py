@@ -161,7 +161,7 @@ def test_a_harmless_view_that_is_replaced_directly_shows_no_real_value(dev):
             assert not SSN.search(str(reply) + str(dana.query("SHOW WARNINGS")))
             assert not SSN.search(str(send(dana, query)))
             assert SSN.search(str(direct(dev, query, "SHOW WARNINGS")) + str(direct(dev, query))), "control"
-            return "was replaced" in str(reply.error)
+            return "run it again" in str(reply.error)
 
     for template in "SELECT * FROM {}", "SELECT * FROM over_{}", "SELECT * FROM {} LOCK IN SHARE MODE", "SELECT CAST(code AS SIGNED) FROM {}":
         until(template, lambda: is_withheld(template, Connection.query))

@@ -91,7 +91,7 @@ def test_a_run_cannot_put_values_that_it_has_read_into_a_view(shop):
             assert "the view has constants" in session.run(statement).error, statement
         run.execute("CREATE VIEW ml.after_read AS SELECT floor, count(*) AS n FROM staff WHERE id > 0 GROUP BY 1")
 
-    query = f"SELECT statement_text FROM statements WHERE run_id = '{run.id}' AND statement_text LIKE 'CREATE%VIEW%'"
+    query = f"SELECT statement_text FROM statements WHERE delegation_id = '{run.id}' AND statement_text LIKE 'CREATE%VIEW%'"
     until("the records", lambda: "after_read" in str(shop.dev.lake(query)), interval=0.3)
     assert "ml.top" in str(shop.dev.lake(query)) and salary not in str(shop.dev.lake(query))
 
