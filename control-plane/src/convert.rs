@@ -341,15 +341,29 @@ fn parse_tag_override(wire: v1::OverrideClassification) -> Result<Command, Statu
     }))
 }
 
-pub(crate) fn parse_tag_report(wire: v1::ReportClassificationRequest) -> Result<Command, Status> {
-    let v1::ReportClassificationRequest { classification } = wire;
+/// Converts the report of the edge `edge`. One that has only a difference is completed from `state`.
+pub(crate) fn parse_tag_report(
+    state: &writ_control_core::ControlState,
+    edge: &writ_model::EdgeId,
+    wire: v1::ReportClassificationRequest,
+) -> Result<Command, Status> {
+    let v1::ReportClassificationRequest { classification, difference } = wire;
     let v1::DatabaseClassification { database, columns } =
         require_field("classification", classification)?;
-    let columns = columns.into_iter().map(to_model).collect::<Result<_, _>>()?;
-    Ok(Command::Databases(DatabaseCommand::ReportClassification {
-        database: parse_id("database", &database)?,
-        columns,
-    }))
+    let database = parse_id("database", &database)?;
+    let mut columns: Vec<_> = columns.into_iter().map(to_model).collect::<Result<_, _>>()?;
+
+    if let Some(difference) = difference {
+        let environment = state.nodes.get(edge).and_then(|node| node.environment.as_ref());
+        let known = environment.and_then(|it| state.database_in_environment(it, &database));
+        let stored = known.and_then(|(key, _)| state.classifications.get(&key));
+        let stored = stored.map_or(&[][..], |stored| stored.detected.as_slice());
+        columns = writ_proto::classification_reports::apply(stored, &columns, difference)
+            .ok_or_else(|| {
+                Status::failed_precondition("the stored classification differs; report all columns")
+            })?;
+    }
+    Ok(Command::Databases(DatabaseCommand::ReportClassification { database, columns }))
 }
 
 pub(crate) fn to_strings<'a, T: ToString + 'a>(

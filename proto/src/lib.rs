@@ -4,6 +4,7 @@
 pub mod approvals;
 mod channels;
 pub mod chunking;
+pub mod classification_reports;
 pub mod convert;
 mod delegations;
 mod disclosures;

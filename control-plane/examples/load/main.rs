@@ -251,7 +251,11 @@ async fn populate_edge(
     };
     let columns = (0..COLUMNS).map(column).collect();
     let classification = Some(v1::DatabaseClassification { database: "shop".into(), columns });
-    edge.report_classification(v1::ReportClassificationRequest { classification }).await?;
+    edge.report_classification(v1::ReportClassificationRequest {
+        classification,
+        difference: None,
+    })
+    .await?;
 
     Ok(edge)
 }

@@ -49,10 +49,12 @@ async fn edge_receives_each_config_change_as_one_epoch() {
             source: v1::ClassificationSource::Detected.into(),
         }],
     };
-    let report = v1::ReportClassificationRequest { classification: Some(classification) };
+    let report =
+        v1::ReportClassificationRequest { classification: Some(classification), difference: None };
     let reported = edge.client().report_classification(report).await.expect("reported");
     let third = edge.wait_until(|c| !c.classifications.is_empty()).await;
     assert_eq!(third.epoch.0, reported.into_inner().epoch);
+    report_differences(&edge, third.classifications.values().next().expect("shop")).await;
     world.run(Command::RemoveDatabase(v1::RemoveDatabase { name: "shop".into() })).await;
     let fourth = edge.wait_until(|c| c.databases.is_empty()).await;
     assert!(fourth.classifications.is_empty());
@@ -63,6 +65,27 @@ async fn edge_receives_each_config_change_as_one_epoch() {
     })
     .await;
     assert!(status.connected && status.certificate_expires_at_micros > status.last_seen_micros);
+}
+
+/// Renames the only `stored` column with a difference, which must be based on what is stored.
+async fn report_differences(edge: &Edge, stored: &[writ_model::config::ColumnClassification]) {
+    use writ_proto::classification_reports::build;
+
+    let mut renamed = stored.to_vec();
+    renamed[0].column.column = "national_id".into();
+    let outdated = edge.client().report_classification(build("shop", Some(&[]), &renamed)).await;
+    assert_eq!(outdated.expect_err("another base").code(), tonic::Code::FailedPrecondition);
+
+    // A second edge reports the same change.
+    let report = build("shop", Some(stored), &renamed);
+    let first = edge.client().report_classification(report.clone()).await.expect("reported");
+    let second = edge.client().report_classification(report).await.expect("reported");
+    assert_eq!(first.into_inner().epoch, second.into_inner().epoch);
+
+    renamed[0].reason = "another sample".into();
+    let unchanged = build("shop", Some(&renamed), &renamed);
+    assert_eq!(unchanged.classification.as_ref().expect("a report").columns, []);
+    edge.client().report_classification(unchanged).await.expect("the rename is stored");
 }
 
 /// An environment may have any number of columns. A configuration too large to deliver would leave
@@ -91,7 +114,8 @@ async fn slow_alone_config_larger_than_one_message_reaches_the_edge() {
     let count = CHUNK_BYTES_MAX / 190;
     let columns = (0..count).map(column).collect();
     let classification = v1::DatabaseClassification { database: "shop".into(), columns };
-    let report = v1::ReportClassificationRequest { classification: Some(classification) };
+    let report =
+        v1::ReportClassificationRequest { classification: Some(classification), difference: None };
     let mut client = edge.client().max_encoding_message_size(usize::MAX);
     client.report_classification(report).await.expect("reported");
     let config = edge.wait_until(|c| !c.classifications.is_empty()).await;

@@ -236,7 +236,8 @@ async fn lake_cannot_make_edge_calls_and_an_edge_reports_only_its_own_usage() {
         .send_usage(usage_report(&[("lake-1/s-1", 0, 900), ("edge-1/s-9", 0, 900)]));
     let mut client = lake.client();
     let classification = v1::DatabaseClassification { database: "shop".into(), columns: vec![] };
-    let report = v1::ReportClassificationRequest { classification: Some(classification) };
+    let report =
+        v1::ReportClassificationRequest { classification: Some(classification), difference: None };
     let cancel = v1::CancelApprovalRequest { id: "apr-1".into(), ..Default::default() };
     let watch = v1::WatchApprovalRequest { id: "apr-1".into(), ..Default::default() };
     let grant = v1::UseGrantRequest { id: "apr-1".into(), ..Default::default() };

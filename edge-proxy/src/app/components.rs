@@ -8,8 +8,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use writ_audit::UNNUMBERED_ID_BYTES;
-use writ_model::DatabaseName;
-use writ_model::config::{ColumnClassification, EdgeConfig};
+use writ_model::config::EdgeConfig;
 use writ_node::usage::process_name;
 use writ_node::{FollowPorts, NodeConfig, NodeIdentity, peer, start_follower};
 use writ_proto::v1;
@@ -410,21 +409,12 @@ fn classification_reporter(
     control_plane: String,
     identity: watch::Receiver<Arc<NodeIdentity>>,
 ) -> crate::database::registry::ReportPort {
-    Arc::new(move |database: DatabaseName, columns: Vec<ColumnClassification>| {
+    Arc::new(move |report| {
         let channel = identity.borrow().channel(&control_plane, peer::PeerRole::ControlPlane);
         Box::pin(async move {
-            let channel = channel.map_err(|e| e.to_string())?;
-            let classification = v1::DatabaseClassification {
-                database: database.to_string(),
-                columns: columns.iter().map(Into::into).collect(),
-            };
-            v1::edge_service_client::EdgeServiceClient::new(channel)
-                .report_classification(v1::ReportClassificationRequest {
-                    classification: Some(classification),
-                })
-                .await
-                .map(|_| ())
-                .map_err(|status| status.message().to_owned())
+            let channel = channel.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+            let mut client = v1::edge_service_client::EdgeServiceClient::new(channel);
+            client.report_classification(report).await.map(drop)
         })
     })
 }

@@ -278,7 +278,7 @@ impl EdgeService for EdgeHandler {
         request: Request<v1::ReportClassificationRequest>,
     ) -> Result<Response<v1::ReportClassificationReply>, Status> {
         let name = auth::calling_node(&request)?.name;
-        let command = convert::parse_tag_report(request.into_inner())?;
+        let command = convert::parse_tag_report(&self.leader.state(), &name, request.into_inner())?;
         let epoch = self.submit(name, command).await?.epoch.0;
         Ok(Response::new(v1::ReportClassificationReply { epoch }))
     }

@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use writ_enforcement::ApprovedTemplate;
 use writ_enforcement::screening::ValueDetector;
 use writ_enforcement::usage::ledger::UsageLedger;
-use writ_model::config::{ColumnClassification, Database, EdgeConfig, PolicyFile};
+use writ_model::config::{Database, EdgeConfig, PolicyFile};
 use writ_model::{DatabaseName, Timestamp};
 use writ_node::{Clock, LastContact};
 use writ_policy::{Policies, PolicyError};
@@ -38,9 +38,8 @@ pub use self::handle::DatabaseHandle;
 /// Reports a database's detected classifications to the control plane.
 pub type ReportPort = Arc<
     dyn Fn(
-            DatabaseName,
-            Vec<ColumnClassification>,
-        ) -> futures::future::BoxFuture<'static, Result<(), String>>
+            writ_proto::v1::ReportClassificationRequest,
+        ) -> futures::future::BoxFuture<'static, Result<(), tonic::Status>>
         + Send
         + Sync,
 >;

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use writ_model::DatabaseName;
 use writ_model::config::ColumnClassification;
+use writ_proto::classification_reports;
 
 use super::ReportPort;
 use super::rebuilt_tables::RebuiltTables;
@@ -39,9 +40,9 @@ pub(super) async fn report_classification_changes(
         if let Some(findings) = findings
             && last_reported.as_ref() != Some(&findings)
         {
-            let request = report(database.clone(), findings.clone());
+            let request = send_report(&report, &database, last_reported.as_deref(), &findings);
             let answer = match tokio::time::timeout(REPORT_TIMEOUT, request).await {
-                Ok(answer) => answer,
+                Ok(answer) => answer.map_err(|status| status.message().to_owned()),
                 Err(_) => Err("the control plane did not answer in time".into()),
             };
 
@@ -69,5 +70,21 @@ pub(super) async fn report_classification_changes(
         if changed.is_err() {
             return;
         }
+    }
+}
+
+/// Sends the difference from the `previous` report, or all `findings` if the control plane cannot use that.
+async fn send_report(
+    report: &ReportPort,
+    database: &DatabaseName,
+    previous: Option<&[ColumnClassification]>,
+    findings: &[ColumnClassification],
+) -> Result<(), tonic::Status> {
+    match report(classification_reports::build(database.as_str(), previous, findings)).await {
+        Err(status) if previous.is_some() && status.code() == tonic::Code::FailedPrecondition => {
+            tracing::info!(%database, "the control plane has another classification; reporting all columns");
+            report(classification_reports::build(database.as_str(), None, findings)).await
+        }
+        answer => answer,
     }
 }
