@@ -103,6 +103,11 @@ pub const RELEASE_SAVEPOINT_SQL: &str = "RELEASE SAVEPOINT writ_probe";
 pub const CATALOG_FINGERPRINT_QUERY: &str = r#"
 SELECT pg_catalog.concat_ws(' ',
   pg_catalog.current_setting('server_version_num'),
+  -- A newly preloaded module changes no catalog. PL/pgSQL is loaded by its first use, and its prefix is always reserved.
+  (SELECT pg_catalog.sum(pg_catalog.hashtextextended(s.name, 0::pg_catalog.int8))
+    FROM pg_catalog.pg_show_all_settings() AS s
+    WHERE s.name OPERATOR(pg_catalog.~~) '%.%'::pg_catalog.text
+      AND s.name OPERATOR(pg_catalog.!~~) 'plpgsql.%'::pg_catalog.text),
   (SELECT pg_catalog.concat_ws(':', pg_catalog.count(*), pg_catalog.sum(
       pg_catalog.hashtextextended(pg_catalog.concat_ws(':', c.xmin::pg_catalog.text,
         pg_catalog.round(pg_catalog.log(GREATEST(c.reltuples::pg_catalog.float8, 1::pg_catalog.float8))),
