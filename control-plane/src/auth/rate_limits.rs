@@ -10,9 +10,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tonic::Status;
+use writ_control_core::GROUP_ADMINS;
 use writ_model::PrincipalId;
+use writ_proto::v1;
 
-use crate::auth::secret_guesses::SecretGuesses;
+use crate::auth::caller::Caller;
+use crate::auth::secret_guesses::{OfferedSecret, SecretGuesses};
+use crate::leader::LeaderHandle;
+use crate::leader::refusal_log::truncate_reason;
 use crate::operations::{Credential, Operation, RateLimit};
 
 /// The login calls of one method that a client can make at once. An office behind one address counts as one client.
@@ -67,10 +72,58 @@ pub(crate) struct CallLimits {
     networks: TokenBuckets<IpAddr>,
     /// By the principal, and the person for whom it acts. One user of a shared agent cannot use up another's limit.
     principals: TokenBuckets<(PrincipalId, Option<PrincipalId>)>,
-    pub(crate) secret_guesses: SecretGuesses,
+    secret_guesses: SecretGuesses,
 }
 
 impl CallLimits {
+    /// Counts a call of this `kind`, and fails if `caller` has made too many.
+    pub(crate) fn count_call(
+        &self,
+        leader: &LeaderHandle,
+        caller: &Caller,
+        kind: &'static str,
+        rate: RateLimit,
+    ) -> Result<(), Status> {
+        let id = caller.id();
+        let is_administrator = leader.state().is_member(id, &[GROUP_ADMINS]);
+        let acts_for = caller.delegation().map(|it| &it.person);
+        self.check_principal_rate(kind, rate, id, acts_for, is_administrator, Instant::now())
+    }
+
+    /// Counts a submitted command. The revocation of all of the caller's own tokens has a separate limit, which the
+    /// thief of a token cannot use up without losing that token.
+    pub(crate) fn count_command(
+        &self,
+        leader: &LeaderHandle,
+        caller: &Caller,
+        wire: &v1::Command,
+    ) -> Result<(), Status> {
+        let revokes_own_tokens = matches!(
+            &wire.command,
+            Some(v1::command::Command::RevokeAllTokens(it)) if it.principal == caller.id().to_string()
+        );
+        let kind = if revokes_own_tokens { "RevokeAllTokens" } else { "Submit" };
+        self.count_call(leader, caller, kind, RateLimit::Commands)
+    }
+
+    /// Counts the values that a request gives for secrets. Fails, and records that, if `caller` has tried too many.
+    pub(crate) async fn count_secret_guesses(
+        &self,
+        leader: &LeaderHandle,
+        caller: &Caller,
+        secrets: &[OfferedSecret],
+    ) -> Result<(), Status> {
+        for secret in secrets {
+            let counted = self.secret_guesses.count(caller.id(), secret, Instant::now());
+            if let Err(reason) = counted {
+                let command = "set secret".to_owned();
+                leader.record_refusal(caller.id(), command, truncate_reason(&reason)).await;
+                return Err(Status::resource_exhausted(reason));
+            }
+        }
+        Ok(())
+    }
+
     /// Counts a login call from `client`, and fails if the client's network has made too many.
     pub(crate) fn check_login_rate(
         &self,
@@ -99,7 +152,7 @@ impl CallLimits {
     }
 
     /// Counts a call of `principal`, and fails if it has made too many of this `kind`.
-    pub(crate) fn check_principal_rate(
+    fn check_principal_rate(
         &self,
         kind: &'static str,
         rate: RateLimit,

@@ -44,7 +44,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::Command>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let caller = auth::caller(&request)?;
-        self.count_command(&caller, request.get_ref())?;
+        self.limits.count_command(&self.leader, &caller, request.get_ref())?;
         let seal_password = |id: &PrincipalId, salt, keys: &_| {
             let sealed = self.keys.current_key_set().password_sealer.seal(id, salt, keys);
             sealed.map_err(|_| Status::internal("could not encrypt the password keys"))

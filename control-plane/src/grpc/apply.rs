@@ -57,7 +57,7 @@ impl AdminHandler {
         let v1::ApplyRequest { changes, dry_run } = request;
         let secrets: Vec<_> = changes.iter().filter_map(offered_secret).collect();
         let batch = self.parse_batch(changes)?;
-        self.count_secret_guesses(caller, &secrets).await?;
+        self.limits.count_secret_guesses(&self.leader, caller, &secrets).await?;
 
         // Predict whether each command changes anything and whether it needs an approval.
         let state = self.leader.state();

@@ -127,7 +127,7 @@ impl AdminHandler {
     ) -> Result<v1::SubmitReply, Status> {
         let secret = OfferedSecret::of_channel(&request);
         let (command, target) = self.parse_channel(Some(caller.id()), request)?;
-        self.count_secret_guesses(caller, secret.as_slice()).await?;
+        self.limits.count_secret_guesses(&self.leader, caller, secret.as_slice()).await?;
 
         // Decide first, so that only an administrator can make this node resolve a name.
         if self.can_run_command(caller, &command) {

@@ -98,7 +98,7 @@ impl AdminHandler {
     ) -> Result<v1::SubmitReply, Status> {
         let secret = OfferedSecret::of_trust_change(&request);
         let command = self.parse_trust_change(request)?.into();
-        self.count_secret_guesses(caller, secret.as_slice()).await?;
+        self.limits.count_secret_guesses(&self.leader, caller, secret.as_slice()).await?;
 
         // Decide first, so that only an administrator can make this node contact a URL.
         if self.can_run_command(caller, &command) {

@@ -206,7 +206,12 @@ impl AuthorizingService {
         if let RequestSender::Principal(caller) = &sender
             && self.operation.rate != RateLimit::Commands
         {
-            admin.count_call(caller, self.operation.method, self.operation.rate)?;
+            admin.limits.count_call(
+                &admin.leader,
+                caller,
+                self.operation.method,
+                self.operation.rate,
+            )?;
         }
         Ok(sender)
     }

@@ -223,11 +223,12 @@
         AND f.provolatile OPERATOR(pg_catalog.<>) 'i'::pg_catalog."char"
         AND f.proname OPERATOR(pg_catalog.<>) 'nextval'::pg_catalog.name
       GROUP BY c.relation),
-    -- This lists no setting that a client has made up.
+    -- This lists no setting that a client has made up. PL/pgSQL is loaded by its first use, and its prefix is always reserved.
     'module_prefixes', ARRAY(
       SELECT DISTINCT pg_catalog.lower(pg_catalog.split_part(s.name, '.', 1))
       FROM pg_catalog.pg_show_all_settings() AS s
       WHERE s.name OPERATOR(pg_catalog.~~) '%.%'::pg_catalog.text
+        AND s.name OPERATOR(pg_catalog.!~~) 'plpgsql.%'::pg_catalog.text
       ORDER BY 1),
     'triggers', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
