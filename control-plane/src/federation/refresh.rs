@@ -18,13 +18,15 @@ use super::{FederationService, LoginError, LoginProgress};
 const GRANT_SEALING_PURPOSE: &str = "refresh token";
 /// The maximum lifetime of a login, however long the provider would allow.
 const LOGIN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
-/// The name under which the log records a refresh token that leads to no login.
+/// The name under which the log records a refresh token that Writ cannot decrypt.
 const UNKNOWN_TOKEN_LABEL: &str = "an unknown refresh token";
 
 /// The contents of Writ's refresh token.
 #[derive(Serialize, Deserialize)]
 struct RefreshGrant {
     login: String,
+    /// The name under which the log records a refusal after the login is forgotten.
+    label: String,
     /// The number of renewals before this token. An old number reveals that the token was copied.
     serial: u64,
 }
@@ -85,7 +87,7 @@ impl FederationService {
     }
 
     fn seal_grant(&self, login: &StoredLogin) -> Result<String, LoginError> {
-        let grant = RefreshGrant { login: login.id.clone(), serial: login.serial };
+        let grant = RefreshGrant { login: login.id.clone(), label: login.label(), serial: login.serial };
         self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant)
     }
 
@@ -115,7 +117,7 @@ impl FederationService {
         let grant = self.record_if_login_refused(UNKNOWN_TOKEN_LABEL, grant).await?;
         let _lock = self.logins.lock(&grant.login).await;
         let login = self.logins.find(&grant.login)?.ok_or_else(login_ended_error);
-        let mut login = self.record_if_login_refused(UNKNOWN_TOKEN_LABEL, login).await?;
+        let mut login = self.record_if_login_refused(&grant.label, login).await?;
 
         // The previous token still works, because the reply with its successor may have been lost.
         let serial = grant.serial.saturating_add(1);
