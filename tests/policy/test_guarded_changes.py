@@ -1,5 +1,6 @@
 """One administrator gains no access by an indirect route, and the second one sees what an approval covers (C7, C9)."""
 
+import json
 import re
 import time
 

@@ -23,6 +23,7 @@ def test_production_takes_at_most_ten_commands(site):
     until("three voters", lambda: "3 voters" in findings(first).get(("control plane", "ok"), {}).get("message", ""))
     assert len(json.loads(first.output("writ identities list --json"))) == 8
     assert sorted(node["kind"] for node in json.loads(first.output("writ edges list --json"))) == ["edge", "edge", "lake"]
+    site.confirm_key("laptop")
     site.add_second_administrator(first)
 
     with ThreadPoolExecutor() as threads:

@@ -87,7 +87,8 @@ impl FederationService {
     }
 
     fn seal_grant(&self, login: &StoredLogin) -> Result<String, LoginError> {
-        let grant = RefreshGrant { login: login.id.clone(), label: login.label(), serial: login.serial };
+        let grant =
+            RefreshGrant { login: login.id.clone(), label: login.label(), serial: login.serial };
         self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant)
     }
 
