@@ -27,7 +27,7 @@ use crate::bootstrap::bootstrap;
 use crate::detections::{Detector, LakeAccess};
 use crate::event_shipper::{EventShipper, ShippingCursor, ShippingStatus};
 use crate::federation::FederationService;
-use crate::federation::login_checks::{LoginTiming, check_logins};
+use crate::federation::login_checks::check_logins;
 use crate::federation::node_admission::NodeAdmission;
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::{FleetTracker, revocations};
@@ -62,10 +62,11 @@ pub use writ_control_core::federation::trust::TokenIssuer;
 pub use writ_control_core::fleet::workloads::WorkloadRole;
 
 pub use crate::config::{
-    ConnectionTimeouts, ControlPlaneConfig, DEFAULT_ELECTION_TIMEOUT, DEFAULT_SSO_GRACE,
-    DEFAULT_TOKEN_LIFETIME, FEDERATED_TOKEN_LIFETIME, FirstLogin,
+    ConnectionTimeouts, ControlPlaneConfig, DEFAULT_ELECTION_TIMEOUT, DEFAULT_TOKEN_LIFETIME,
+    FirstLogin,
 };
 pub use crate::console::{ConsoleBackend, ConsoleConfig, ConsoleFactory};
+pub use crate::federation::login_checks::LoginTiming;
 pub use crate::federation::node_admission::EnrollmentRule;
 pub use crate::http::HttpConfig;
 pub use crate::ids::RandomSource;
@@ -403,10 +404,9 @@ impl AppComponents {
     }
 
     fn start_federation(&self) -> Arc<FederationService> {
-        let timing = LoginTiming {
-            token_valid: self.config.federated_token_valid.min(TOKEN_LIFETIME_MAX),
-            grace: self.config.sso_grace,
-        };
+        let mut timing = self.config.login_timing;
+        timing.token_valid = timing.token_valid.min(TOKEN_LIFETIME_MAX);
+
         let service = Arc::new(FederationService::new(
             Arc::clone(&self.leader),
             Arc::clone(&self.keys),
@@ -504,7 +504,7 @@ impl AppComponents {
                 leader: Arc::clone(&self.leader),
                 connector: self.connector.clone(),
                 fleet: Arc::clone(&self.fleet),
-                token_valid: self.config.token_valid.max(self.config.federated_token_valid),
+                token_valid: self.config.token_valid.max(self.config.login_timing.token_valid),
             },
         }
     }

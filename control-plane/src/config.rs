@@ -10,6 +10,7 @@ use writ_model::DurationMs;
 use writ_node::http_listener::HttpConfig;
 
 use crate::console::ConsoleConfig;
+use crate::federation::login_checks::LoginTiming;
 use crate::federation::node_admission::EnrollmentRule;
 use crate::kubernetes::KubernetesApi;
 use crate::local_settings::LocalSettings;
@@ -33,10 +34,8 @@ pub struct ControlPlaneConfig {
     pub lake_ingest: Option<String>,
     /// Default lifetime of a token, in milliseconds.
     pub token_valid: DurationMs,
-    /// Lifetime of a token from single sign-on or workload identity, in milliseconds.
-    pub federated_token_valid: DurationMs,
-    /// How long a single sign-on login and its sessions go on while the provider does not answer.
-    pub sso_grace: DurationMs,
+    /// The periods of single sign-on and workload identity.
+    pub login_timing: LoginTiming,
     /// The identity provider and the first administrator of a new cluster.
     pub first_login: Option<FirstLogin>,
     /// The HTTP listener, which serves the JSON API and SCIM. `None` disables it.
@@ -128,8 +127,7 @@ impl ControlPlaneConfig {
             host_names: vec!["localhost".to_owned(), "127.0.0.1".to_owned()],
             lake_ingest: None,
             token_valid: DEFAULT_TOKEN_LIFETIME,
-            federated_token_valid: FEDERATED_TOKEN_LIFETIME,
-            sso_grace: DEFAULT_SSO_GRACE,
+            login_timing: LoginTiming::default(),
             first_login: None,
             http: None,
             console: None,
@@ -149,10 +147,6 @@ impl ControlPlaneConfig {
 
 /// Default lifetime of a token.
 pub const DEFAULT_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
-/// Default lifetime of a token from single sign-on or workload identity.
-pub const FEDERATED_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(10 * 60);
-/// The default for [`ControlPlaneConfig::sso_grace`].
-pub const DEFAULT_SSO_GRACE: DurationMs = DurationMs::from_seconds(4 * 60 * 60);
 
 /// The identity provider and the first administrator of a new cluster. It is ignored once the
 /// cluster exists.

@@ -8,7 +8,7 @@ use toml::Value;
 
 use super::{
     BootstrapOptions, ControlPlaneFile, EdgeFile, KeyOptions, LakeFile, LakeQueryOptions,
-    WorkerFile,
+    SingleSignOnOptions, WorkerFile,
 };
 use crate::failure::{Failure, Result, closest_spelling, file_error, suggest_for_unknown_field};
 use crate::setup::layout;
@@ -42,6 +42,7 @@ impl ConfigFile for ControlPlaneFile {
             struct_field_names::<KeyOptions>(),
             struct_field_names::<BootstrapOptions>(),
             struct_field_names::<LakeQueryOptions>(),
+            struct_field_names::<SingleSignOnOptions>(),
         ]
         .concat()
     }
@@ -50,7 +51,13 @@ impl ConfigFile for ControlPlaneFile {
     fn from_table(table: toml::Table) -> std::result::Result<Self, toml::de::Error> {
         let (bootstrap, rest) = split_options::<BootstrapOptions>(table);
         let (lake, rest) = split_options::<LakeQueryOptions>(rest);
-        Ok(Self { bootstrap: bootstrap.try_into()?, lake: lake.try_into()?, ..rest.try_into()? })
+        let (single_sign_on, rest) = split_options::<SingleSignOnOptions>(rest);
+        Ok(Self {
+            bootstrap: bootstrap.try_into()?,
+            lake: lake.try_into()?,
+            single_sign_on: single_sign_on.try_into()?,
+            ..rest.try_into()?
+        })
     }
 }
 

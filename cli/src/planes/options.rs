@@ -30,12 +30,9 @@ pub(crate) struct ControlPlaneFile {
     /// The default token lifetime, in seconds.
     #[serde(default = "token_valid_seconds")]
     pub(crate) token_valid_seconds: u64,
-    /// The lifetime of a token from single sign-on or workload identity, in seconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) sso_token_valid_seconds: Option<u64>,
-    /// How long the sessions of a single sign-on login go on while the provider does not answer, in seconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) sso_grace_seconds: Option<u64>,
+    /// The periods of single sign-on. [`super::config_file`] fills them.
+    #[serde(flatten, skip_deserializing)]
+    pub(crate) single_sign_on: SingleSignOnOptions,
     /// The options that only a new cluster reads. [`super::config_file`] fills them.
     #[serde(flatten, skip_deserializing)]
     pub(crate) bootstrap: BootstrapOptions,
@@ -75,6 +72,17 @@ pub(crate) struct ControlPlaneFile {
     /// The settings for running in Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kubernetes: Option<KubernetesOptions>,
+}
+
+/// The options of `control-plane.toml` for the periods of single sign-on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SingleSignOnOptions {
+    /// The lifetime of a token from single sign-on or workload identity, in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sso_token_valid_seconds: Option<u64>,
+    /// How long the sessions of a single sign-on login go on while the provider does not answer, in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sso_grace_seconds: Option<u64>,
 }
 
 /// The first login of a new cluster, in `control-plane.toml`.

@@ -81,9 +81,7 @@ pub(super) fn now() -> Timestamp {
 /// Validates the options of `control-plane.toml`, and starts a control-plane node with them.
 #[cfg(feature = "control-plane")]
 pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<RunningPlane> {
-    use writ_control_plane::app::{
-        ControlPlaneConfig, ControlPlanePorts, DEFAULT_SSO_GRACE, FEDERATED_TOKEN_LIFETIME, start,
-    };
+    use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, LoginTiming, start};
     use writ_model::DurationMs;
 
     let (http, console) = super::http::scim_and_console_configs(&file)?;
@@ -105,9 +103,13 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     }
 
     let election_timeout = parse_election_timeout(file.election_timeout_ms)?;
-    let federated_token_valid =
-        file.sso_token_valid_seconds.map_or(FEDERATED_TOKEN_LIFETIME, DurationMs::from_seconds);
-    let sso_grace = file.sso_grace_seconds.map_or(DEFAULT_SSO_GRACE, DurationMs::from_seconds);
+    let super::SingleSignOnOptions { sso_token_valid_seconds, sso_grace_seconds } =
+        file.single_sign_on;
+    let defaults = LoginTiming::default();
+    let login_timing = LoginTiming {
+        token_valid: sso_token_valid_seconds.map_or(defaults.token_valid, DurationMs::from_seconds),
+        grace: sso_grace_seconds.map_or(defaults.grace, DurationMs::from_seconds),
+    };
 
     let config = ControlPlaneConfig {
         http,
@@ -118,8 +120,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         host_names: file.host_names,
         lake_ingest: file.lake_ingest,
         token_valid: DurationMs::from_seconds(file.token_valid_seconds),
-        federated_token_valid,
-        sso_grace,
+        login_timing,
         first_login,
         lake_sql: file.lake.lake_sql,
         lake_public_address: file.lake.lake_public_address,

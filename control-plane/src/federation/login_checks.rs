@@ -16,10 +16,10 @@ use writ_model::{DurationMs, ProviderName, Timestamp};
 use super::oidc::OidcClient;
 use super::refresh::ProviderAnswer;
 use super::stored_logins::StoredLogin;
-use super::{FederationService, LoginError};
+use super::{FederationService, LoginError, is_login_id};
 use crate::fleet::FleetTracker;
-use crate::grpc::console::CONNECTION_TOKEN_LIFETIME;
 use crate::leader::refusal_log::truncate_reason;
+use crate::pki::tokens::CONNECTION_TOKEN_LIFETIME;
 
 /// The longest time between two checks of a login that is in use.
 const CHECK_INTERVAL_MAX: DurationMs = DurationMs::from_seconds(5 * 60);
@@ -36,13 +36,22 @@ const ALERT_INTERVAL: Duration = Duration::from_hours(1);
 /// The rule name of the alerts. No file can have this name.
 const RULE: &str = "(single sign-on)";
 
-/// The periods in the life of a login.
+/// The periods in the life of a federated login.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LoginTiming {
+pub struct LoginTiming {
     /// The lifetime of a token from single sign-on or workload identity.
-    pub(crate) token_valid: DurationMs,
+    pub token_valid: DurationMs,
     /// The time for which a login goes on after a check was due, while its provider does not answer.
-    pub(crate) grace: DurationMs,
+    pub grace: DurationMs,
+}
+
+impl Default for LoginTiming {
+    fn default() -> Self {
+        Self {
+            token_valid: DurationMs::from_seconds(10 * 60),
+            grace: DurationMs::from_seconds(4 * 60 * 60),
+        }
+    }
 }
 
 impl LoginTiming {
@@ -158,7 +167,8 @@ impl LoginChecker {
 
         // A login is stored before it can have a session. The table is read after the reports, and with every
         // acknowledged write, so a new login never looks unknown.
-        let with_sessions = self.fleet.logins_with_sessions();
+        let mut with_sessions = self.fleet.logins_with_sessions();
+        with_sessions.retain(|id| is_login_id(id));
         let confirmed = service.leader.raft().ensure_linearizable(ReadPolicy::ReadIndex).await;
         confirmed.map_err(|error| LoginError::Internal(error.to_string()))?;
         let logins = service.logins.all().await?;
@@ -283,7 +293,6 @@ mod tests {
     use writ_model::{AuthenticationFacts, Epoch, Principal, PrincipalId};
 
     use super::*;
-    use crate::config::{DEFAULT_SSO_GRACE, FEDERATED_TOKEN_LIFETIME};
 
     const MINUTE: u64 = 60;
     const DAY: u64 = 24 * 60 * MINUTE;
@@ -321,8 +330,7 @@ mod tests {
             serial: 0,
         };
 
-        let timing =
-            LoginTiming { token_valid: FEDERATED_TOKEN_LIFETIME, grace: DEFAULT_SSO_GRACE };
+        let timing = LoginTiming::default();
         let logins = BTreeMap::from([(login.id.clone(), login)]);
         let with_sessions = with_sessions.iter().map(ToString::to_string).collect();
         let now = start.plus(DurationMs::from_seconds(seconds));

@@ -43,7 +43,7 @@ const ID_DIGITS: usize = 26;
 const LOGIN_ID_PREFIX: &str = "login";
 
 /// Returns true if `id` has the form of a login's id.
-pub(crate) fn is_login_id(id: &str) -> bool {
+fn is_login_id(id: &str) -> bool {
     id.strip_prefix(LOGIN_ID_PREFIX).is_some_and(|rest| rest.len() == 1 + ID_DIGITS)
 }
 

@@ -26,6 +26,8 @@ use crate::leader::refusal_log::truncate_reason;
 
 /// The most listeners of one edge that are kept: its main port and 256 others.
 const LISTENERS_MAX: usize = 257;
+/// The longest id of a login that is kept from an edge's report, in bytes.
+const LOGIN_ID_BYTES_MAX: usize = 64;
 
 /// The longest wait for the fleet to apply an epoch, and the interval at which it is checked.
 const EPOCH_APPLY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -502,7 +504,7 @@ impl NodeReporter<'_> {
         heartbeat.mcp_url = truncate_reason(&heartbeat.mcp_url);
         heartbeat.credential_digests =
             session_credentials::sort_dedup_truncate(heartbeat.credential_digests);
-        heartbeat.logins.retain(|id| crate::federation::is_login_id(id));
+        heartbeat.logins.retain(|id| id.len() <= LOGIN_ID_BYTES_MAX);
         heartbeat.logins.truncate(session_credentials::REPORTED_LOGINS_MAX);
         for names in [&mut heartbeat.unreachable_databases, &mut heartbeat.behind_pooler] {
             names.truncate(writ_proto::UNREACHABLE_DATABASES_MAX);

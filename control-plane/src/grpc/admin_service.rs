@@ -18,10 +18,10 @@ use crate::convert::{self, parse_id, to_status};
 use crate::federation::LoginProgress;
 use crate::grpc::admin_handler::{AdminHandler, not_found_error, outcome_to_submit_reply};
 use crate::grpc::approvals::is_listed_for;
-use crate::grpc::federation;
 use crate::grpc::leader_forwarding::NoLeaderMarker;
 use crate::grpc::visibility::redacted_database;
 use crate::grpc::watch_streams::{self, WatchStream};
+use crate::grpc::{federation, login};
 use crate::operations::{APPROVAL_READERS, READERS};
 
 /// Translates the calls of `AdminService` to the operations of an [`AdminHandler`].
@@ -92,7 +92,7 @@ impl AdminService for AdminRpcs {
     ) -> Result<Response<v1::WhoAmIReply>, Status> {
         let caller = auth::caller(&request)?;
         Ok(Response::new(v1::WhoAmIReply {
-            unconfirmed_keys: self.unconfirmed_keys(&caller),
+            unconfirmed_keys: login::unconfirmed_keys(&self.leader, &caller),
             lake_address: self
                 .local
                 .lake_public_address
@@ -149,14 +149,14 @@ impl AdminService for AdminRpcs {
         &self,
         request: Request<v1::ConfirmLoginKeyRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
-        self.confirm_key(request).await.map(Response::new)
+        login::confirm_key(&self.leader, request).await.map(Response::new)
     }
 
     async fn show_invitation(
         &self,
         request: Request<v1::ShowInvitationRequest>,
     ) -> Result<Response<v1::ShowInvitationReply>, Status> {
-        self.describe_invitation(&request.get_ref().invitation).map(Response::new)
+        login::describe_invitation(&self.leader, &request.get_ref().invitation).map(Response::new)
     }
 
     async fn use_invitation(

@@ -16,6 +16,7 @@ use crate::auth::RequestSender;
 use crate::auth::caller::Caller;
 use crate::convert::{parse_id, to_status};
 use crate::grpc::admin_handler::{AdminHandler, outcome_to_submit_reply};
+use crate::leader::LeaderHandle;
 use crate::pki::tokens::{TOKEN_LIFETIME_MAX, sign};
 
 /// Default lifetime of an invitation.
@@ -72,67 +73,12 @@ impl AdminHandler {
         })
     }
 
-    /// Names the account that an invitation is for, without using the invitation.
-    pub(crate) fn describe_invitation(
-        &self,
-        invitation: &str,
-    ) -> Result<v1::ShowInvitationReply, Status> {
-        let (_, known) = self.find_invitation(invitation)?;
-        let principal = known.principal.to_string();
-        Ok(v1::ShowInvitationReply { principal, issued_by: known.issued_by.to_string() })
-    }
-
-    fn find_invitation(&self, secret: &str) -> Result<(EventHash, Invitation), Status> {
-        let hash = EventHash::digest(secret.trim().as_bytes());
-        match self.leader.state().credentials.invitations.get(&hash) {
-            Some(known) => Ok((hash, known.clone())),
-            None => Err(Status::unauthenticated(
-                "the invitation is unknown or was already used; an administrator can issue a new one with `writ identities invite`",
-            )),
-        }
-    }
-
-    /// Confirms a login key, in the name of the caller or of a control plane machine.
-    pub(crate) async fn confirm_key(
-        &self,
-        request: tonic::Request<v1::ConfirmLoginKeyRequest>,
-    ) -> Result<v1::SubmitReply, Status> {
-        let v1::ConfirmLoginKeyRequest { principal, fingerprint } = request.get_ref().clone();
-        let id: PrincipalId = parse_id("principal", &principal)?;
-
-        let (actor, is_single_sign_on) = match request.extensions().get() {
-            Some(RequestSender::Machine(named)) if *named == id => (ActorName::System, false),
-            _ => {
-                let caller = auth::caller(&request)?;
-                (caller.actor_name(), caller.login_id().is_some())
-            }
-        };
-
-        let command =
-            identity::IdentityCommand::ConfirmLoginKey { id, fingerprint, is_single_sign_on };
-        let outcome = self.leader.submit(actor, command.into()).await.map_err(|e| to_status(&e))?;
-        Ok(outcome_to_submit_reply(&outcome))
-    }
-
-    /// Returns the fingerprints of the caller's unconfirmed login keys. A delegation's token learns none.
-    pub(crate) fn unconfirmed_keys(&self, caller: &Caller) -> Vec<String> {
-        if caller.delegation().is_some() {
-            return Vec::new();
-        }
-
-        let state = self.leader.state();
-        let at = self.leader.log_time();
-        let mut keys = state.valid_login_keys(caller.id(), at);
-        keys.retain(|key| !state.login_key_holders(caller.id(), key, at).is_empty());
-        keys.into_iter().map(LoginKey::fingerprint).collect()
-    }
-
     pub(crate) async fn redeem_invitation(
         &self,
         request: v1::UseInvitationRequest,
     ) -> Result<v1::LogInReply, Status> {
         let v1::UseInvitationRequest { invitation, public_key } = request;
-        let (hash, Invitation { principal, .. }) = self.find_invitation(&invitation)?;
+        let (hash, Invitation { principal, .. }) = find_invitation(&self.leader, &invitation)?;
 
         let fingerprint = login_key_fingerprint(&public_key);
         let key = TokenKey { id: LOGIN_KEY_ID.to_owned(), ed25519_public: public_key };
@@ -202,4 +148,58 @@ impl AdminHandler {
             key_fingerprint,
         })
     }
+}
+
+/// Names the account that an invitation is for, without using the invitation.
+pub(crate) fn describe_invitation(
+    leader: &LeaderHandle,
+    invitation: &str,
+) -> Result<v1::ShowInvitationReply, Status> {
+    let (_, known) = find_invitation(leader, invitation)?;
+    let principal = known.principal.to_string();
+    Ok(v1::ShowInvitationReply { principal, issued_by: known.issued_by.to_string() })
+}
+
+fn find_invitation(leader: &LeaderHandle, secret: &str) -> Result<(EventHash, Invitation), Status> {
+    let hash = EventHash::digest(secret.trim().as_bytes());
+    match leader.state().credentials.invitations.get(&hash) {
+        Some(known) => Ok((hash, known.clone())),
+        None => Err(Status::unauthenticated(
+            "the invitation is unknown or was already used; an administrator can issue a new one with `writ identities invite`",
+        )),
+    }
+}
+
+/// Confirms a login key, in the name of the caller or of a control plane machine.
+pub(crate) async fn confirm_key(
+    leader: &LeaderHandle,
+    request: tonic::Request<v1::ConfirmLoginKeyRequest>,
+) -> Result<v1::SubmitReply, Status> {
+    let v1::ConfirmLoginKeyRequest { principal, fingerprint } = request.get_ref().clone();
+    let id: PrincipalId = parse_id("principal", &principal)?;
+
+    let (actor, is_single_sign_on) = match request.extensions().get() {
+        Some(RequestSender::Machine(named)) if *named == id => (ActorName::System, false),
+        _ => {
+            let caller = auth::caller(&request)?;
+            (caller.actor_name(), caller.login_id().is_some())
+        }
+    };
+
+    let command = identity::IdentityCommand::ConfirmLoginKey { id, fingerprint, is_single_sign_on };
+    let outcome = leader.submit(actor, command.into()).await.map_err(|e| to_status(&e))?;
+    Ok(outcome_to_submit_reply(&outcome))
+}
+
+/// Returns the fingerprints of the caller's unconfirmed login keys. A delegation's token learns none.
+pub(crate) fn unconfirmed_keys(leader: &LeaderHandle, caller: &Caller) -> Vec<String> {
+    if caller.delegation().is_some() {
+        return Vec::new();
+    }
+
+    let state = leader.state();
+    let at = leader.log_time();
+    let mut keys = state.valid_login_keys(caller.id(), at);
+    keys.retain(|key| !state.login_key_holders(caller.id(), key, at).is_empty());
+    keys.into_iter().map(LoginKey::fingerprint).collect()
 }

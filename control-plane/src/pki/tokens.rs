@@ -10,6 +10,8 @@ use crate::pki::keys::ControlPlaneKeys;
 
 /// Maximum lifetime of a token.
 pub const TOKEN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+/// The lifetime of the console's token for database clients. Tools such as DBeaver keep opening connections with it.
+pub(crate) const CONNECTION_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(60 * 60);
 
 /// Signs a token that `actor` requested for itself in `epoch`.
 pub(crate) fn sign(

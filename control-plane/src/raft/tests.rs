@@ -566,7 +566,7 @@ async fn partially_received_snapshot_is_discarded_on_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logins_are_overwritten_outside_the_event_log_and_replaced_by_a_snapshot() {
+async fn slow_logins_are_overwritten_outside_the_event_log_and_replaced_by_a_snapshot() {
     let change = |id: &str, sealed: Option<&str>| super::LoginChange {
         id: id.to_owned(),
         sealed: sealed.map(str::to_owned),

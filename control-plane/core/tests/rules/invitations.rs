@@ -205,7 +205,8 @@ fn an_invitation_from_before_the_rule_admits_only_a_new_user_with_open_groups() 
     }
     let mut world = world.with_bob_logged_in();
     world.redeem("user:dana", 3).expect("a new developer");
-    for (who, number) in [(BOB, 1), ("user:ben", 2), ("user:dana", 4)] {
+    // Bob is last, because he cannot approve Ada's requests once she may have a key of his.
+    for (who, number) in [("user:ben", 2), ("user:dana", 4), (BOB, 1)] {
         assert!(matches!(world.redeem(who, number), Err(Refusal::Invitation(_))), "{who}");
         world.run_approved(person(ADA), BOB, world.invitation(who, number + 10));
         world.redeem(who, number + 10).expect("the control: an approved invitation");

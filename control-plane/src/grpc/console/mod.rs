@@ -18,11 +18,10 @@ use crate::auth::{self, caller::Caller};
 use crate::convert::{invalid_argument, parse_id};
 use crate::grpc::admin_handler::{AdminHandler, not_found_error};
 use crate::grpc::watch_streams::WatchStream;
+use crate::pki::tokens::CONNECTION_TOKEN_LIFETIME;
 
 /// The greatest age of a single sign-on for which the console issues a token.
 const RECENT_LOGIN_AGE_MAX: DurationMs = DurationMs::from_seconds(15 * 60);
-/// The lifetime of a token for database clients. Tools such as DBeaver keep opening connections with it.
-pub(crate) const CONNECTION_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(60 * 60);
 /// The lifetime of the token with which an edge starts one query. It allows for the edge's clock.
 const QUERY_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(2 * 60);
 
