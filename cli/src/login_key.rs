@@ -75,6 +75,11 @@ pub(crate) async fn redeem_invitation(
     let request = v1::UseInvitationRequest {
         invitation: writ_node::token_secret(invitation).to_owned(),
         public_key: key.pair.public_key().as_ref().to_vec(),
+        signature: key
+            .pair
+            .sign(key_proof::invitation_message(invitation).as_bytes())
+            .as_ref()
+            .to_vec(),
     };
     Ok(client::connect_anonymous(settings).await?.use_invitation(request).await?.into_inner())
 }

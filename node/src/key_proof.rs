@@ -59,6 +59,21 @@ pub fn sign(
         .map_err(|_| TokenError::Malformed)
 }
 
+/// Returns the message that a new login key signs when it redeems `invitation`.
+#[must_use]
+pub fn invitation_message(invitation: &str) -> String {
+    format!("writ invitation {}", crate::token_secret(invitation))
+}
+
+/// Returns true if the caller who redeems `invitation` has the private half of `public_key`.
+#[must_use]
+pub fn has_signed_invitation(invitation: &str, public_key: &[u8], signature: &[u8]) -> bool {
+    use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+
+    let message = invitation_message(invitation);
+    UnparsedPublicKey::new(&ED25519, public_key).verify(message.as_bytes(), signature).is_ok()
+}
+
 /// Returns the signed part of a proof. Unlike the signature, it has only one valid encoding.
 #[must_use]
 pub fn signed_part(proof: &str) -> &str {

@@ -62,3 +62,19 @@ def test_single_sign_on_confirms_the_users_own_key(new_dev):
     assert machine.writ(*confirm, check=False).returncode and other.writ(*confirm, check=False).returncode
     owner.writ(*confirm)
     assert whoami(machine)["key_status"] == "confirmed"
+
+
+def test_any_administrator_may_hold_an_account_that_the_bootstrap_user_invited(new_dev):
+    dev = new_dev().start()
+    dev.writ("identities", "add", "user:admin", "--group", "admins", token="ADMIN")
+    bootstrap = Machine(dev)
+    bootstrap.writ("login", "--invitation", dev.writ("cluster", "recover", "user:admin", "--config", dev.dir / "control-plane.toml").stdout.strip())
+    for user in "user:carol", "user:puppet":
+        bootstrap.writ("identities", "add", user, "--group", "admins")
+    carol, puppet = (join(dev, bootstrap.writ("identities", "invite", user))[0] for user in ("user:carol", "user:puppet"))
+    dev.confirm_key_locally(carol.env)
+
+    request = dev.requested("identities", "add", "user:eve", "--group", "dba")
+    assert "an inviter could be acting" in puppet.writ("approvals", "approve", request, check=False).stderr
+    carol.writ("approvals", "approve", request)
+    dev.stop()

@@ -40,7 +40,8 @@
       .then(() => withKeys((keys) => keys.count()))
       .then(() => crypto.subtle.generateKey(ALGORITHM, false, ["sign"]))
       .catch(() => { throw new Error("This browser cannot store a login key. Update it, or use another one."); });
-    const principal = await send({ kind: "invitation", invitation, public_key: base64url(await crypto.subtle.exportKey("raw", publicKey)) });
+    const signature = base64url(await crypto.subtle.sign(ALGORITHM, privateKey, utf8(`writ invitation ${invitation.split(".")[0]}`)));
+    const principal = await send({ kind: "invitation", invitation, signature, public_key: base64url(await crypto.subtle.exportKey("raw", publicKey)) });
     await withKeys((keys) => keys.put({ principal, privateKey }));
     location.replace("/");
   }

@@ -33,8 +33,8 @@ const BODY_BYTES_MAX: usize = 16 * 1024;
 #[derive(Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 enum BrowserCredential {
-    /// An invitation, and the new login key in base64url.
-    Invitation { invitation: String, public_key: String },
+    /// An invitation, and the new login key with its signature of the invitation, in base64url.
+    Invitation { invitation: String, public_key: String, signature: String },
     /// A proof that the browser has a login key of `principal`.
     Proof { principal: String, proof: String },
 }
@@ -138,10 +138,11 @@ async fn sign_in(
     // The control plane verifies the credential. The call itself is anonymous.
     let mut client = console.control_plane_client("");
     let (reply, message_if_rejected) = match credential {
-        BrowserCredential::Invitation { invitation, public_key } => {
+        BrowserCredential::Invitation { invitation, public_key, signature } => {
             let request = v1::UseInvitationRequest {
                 invitation: writ_node::token_secret(&invitation).to_owned(),
                 public_key: URL_SAFE_NO_PAD.decode(public_key).unwrap_or_default(),
+                signature: URL_SAFE_NO_PAD.decode(signature).unwrap_or_default(),
             };
             let reply = client.use_invitation(request).await;
             (reply, INVALID_INVITATION)

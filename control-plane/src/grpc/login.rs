@@ -77,8 +77,13 @@ impl AdminHandler {
         &self,
         request: v1::UseInvitationRequest,
     ) -> Result<v1::LogInReply, Status> {
-        let v1::UseInvitationRequest { invitation, public_key } = request;
+        let v1::UseInvitationRequest { invitation, public_key, signature } = request;
         let (hash, Invitation { principal, .. }) = find_invitation(&self.leader, &invitation)?;
+
+        // C7: an inviter could otherwise register the invited user's own key, have it confirmed, and keep the token.
+        if !key_proof::has_signed_invitation(&invitation, &public_key, &signature) {
+            return Err(Status::invalid_argument("the login key has not signed the invitation"));
+        }
 
         let fingerprint = login_key_fingerprint(&public_key);
         let key = TokenKey { id: LOGIN_KEY_ID.to_owned(), ed25519_public: public_key };

@@ -307,6 +307,12 @@ async fn invitation_registers_the_login_key_of_exactly_one_machine() {
     let invited = world.admin().invite(request()).await.expect("invited").into_inner();
     let hers = Machine::new();
     let another = Machine::new();
+    let borrowed_key = v1::UseInvitationRequest {
+        invitation: invited.invitation.clone(),
+        public_key: hers.public_key(),
+        signature: another.sign_invitation(&invited.invitation),
+    };
+    world.anonymous_client().use_invitation(borrowed_key).await.expect_err("the key is not theirs");
     let session = world.redeem(&invited.invitation, &hers).await.expect("let in");
     let me = world.with_token(&session.token).who_am_i(v1::Empty {}).await.expect("known");
     assert_eq!(me.into_inner().principal.expect("a principal").id, "user:dana");

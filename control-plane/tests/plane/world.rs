@@ -167,7 +167,8 @@ impl World {
     ) -> Result<v1::LogInReply, Status> {
         let invitation = invitation.to_owned();
         let public_key = machine.public_key();
-        let request = v1::UseInvitationRequest { invitation, public_key };
+        let signature = machine.sign_invitation(&invitation);
+        let request = v1::UseInvitationRequest { invitation, public_key, signature };
         let reply = self.anonymous_client().use_invitation(request).await;
         reply.map(tonic::Response::into_inner)
     }
@@ -247,6 +248,10 @@ impl Machine {
 
     pub(crate) fn public_key(&self) -> Vec<u8> {
         self.0.public_key().as_ref().to_vec()
+    }
+
+    pub(crate) fn sign_invitation(&self, invitation: &str) -> Vec<u8> {
+        self.0.sign(key_proof::invitation_message(invitation).as_bytes()).as_ref().to_vec()
     }
 
     pub(crate) fn proof(&self, principal: &str, purpose: ProofPurpose) -> v1::LogInRequest {

@@ -185,8 +185,27 @@ impl ControlState {
         b: &PrincipalId,
         at: Timestamp,
     ) -> bool {
+        if self.may_act_through_bootstrap(a, b, at) || self.may_act_through_bootstrap(b, a, at) {
+            return true;
+        }
+
         let [a, b] = [a, b].map(|it| self.transitive_holders(it, at));
         a.iter().any(|a| b.iter().any(|b| self.are_likely_same_user(a, b)))
+    }
+
+    /// Returns true if `admin` could have the login key of `user`, because the bootstrap account invited that user.
+    /// Any administrator may be behind that account.
+    fn may_act_through_bootstrap(
+        &self,
+        admin: &PrincipalId,
+        user: &PrincipalId,
+        at: Timestamp,
+    ) -> bool {
+        let mut holdings = self.active_credential_holdings(user, at);
+        let was_invited_by_bootstrap = holdings.any(|it| {
+            matches!(it.credential, Credential::LoginKey(_)) && it.holder.name() == BOOTSTRAP_USER
+        });
+        was_invited_by_bootstrap && self.is_member(admin, &[GROUP_ADMINS])
     }
 
     /// Returns true if `a` and `b` are the same user, or are probably one person with two users.
