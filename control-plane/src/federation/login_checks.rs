@@ -203,7 +203,8 @@ impl LoginChecker {
         issuer: &str,
         ids: &[String],
     ) -> Option<String> {
-        let client = self.service.reachable_client(provider, issuer).await;
+        let client =
+            self.service.reachable_client(provider, issuer, &self.service.issuers_for_checks).await;
         let checks: Vec<_> = ids.iter().map(|id| self.check_one(id, &client)).collect();
         let mut results = futures::stream::iter(checks).buffer_unordered(CONCURRENT_CHECKS_MAX);
 

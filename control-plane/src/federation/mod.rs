@@ -102,6 +102,8 @@ pub(crate) struct FederationService {
     timing: LoginTiming,
     logins: StoredLogins,
     issuers: IssuerClients,
+    /// The clients of the periodic checks. A flood of logins must not make a provider look unavailable to them.
+    issuers_for_checks: IssuerClients,
 }
 
 /// Returns the purpose under which a client secret is sealed. A secret cannot be moved to another
@@ -119,7 +121,15 @@ impl FederationService {
         timing: LoginTiming,
     ) -> Self {
         let logins = StoredLogins::new(Arc::clone(&leader), Arc::clone(&keys), store);
-        Self { leader, keys, ids, timing, logins, issuers: IssuerClients::default() }
+        Self {
+            leader,
+            keys,
+            ids,
+            timing,
+            logins,
+            issuers: IssuerClients::default(),
+            issuers_for_checks: IssuerClients::default(),
+        }
     }
 
     /// Encrypts the client secret for a provider's settings.
@@ -177,7 +187,11 @@ impl FederationService {
         self.sign_login_token(&actor, login, AuthenticationFacts::default())
     }
 
-    async fn oidc_client(&self, name: &ProviderName) -> Result<OidcClient, LoginError> {
+    async fn oidc_client(
+        &self,
+        name: &ProviderName,
+        issuers: &IssuerClients,
+    ) -> Result<OidcClient, LoginError> {
         let provider = self.leader.state().credentials.federation.provider(name)?.clone();
         let settings = &provider.settings;
         let open = |sealed: &String| {
@@ -192,7 +206,7 @@ impl FederationService {
                 })
         };
         let secret = settings.sealed_client_secret.as_ref().map(open).transpose()?;
-        let issuer = self.issuers.get_or_create(&settings.issuer)?;
+        let issuer = issuers.get_or_create(&settings.issuer)?;
         OidcClient::discover(provider, issuer, secret).await
     }
 

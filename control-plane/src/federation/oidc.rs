@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oauth2::basic::{
-    BasicErrorResponse, BasicErrorResponseType, BasicRevocationErrorResponse,
-    BasicTokenIntrospectionResponse, BasicTokenType,
+    BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse,
+    BasicTokenType,
 };
 use oauth2::{
     AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken,
@@ -23,6 +23,15 @@ use writ_model::Timestamp;
 
 use super::LoginError;
 use super::issuers::{IssuerClient, IssuerMetadata};
+
+/// The errors with which a provider says that it no longer accepts a login (RFC 6749, and OpenID Connect Core 3.1.2.6).
+const ERRORS_ABOUT_THE_USER: &[&str] = &[
+    "invalid_grant",
+    "access_denied",
+    "interaction_required",
+    "login_required",
+    "consent_required",
+];
 
 /// The field that OpenID Connect adds to an OAuth token response.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -213,10 +222,10 @@ impl OidcClient {
     pub(crate) async fn refresh(&self, token: &RefreshToken) -> Result<ProviderTokens, LoginError> {
         let response = self.oauth.exchange_refresh_token(token).request_async(&*self.issuer).await;
         response.map_err(|error| match error {
-            // Only `invalid_grant` is about this user. A rate limit or a wrong client secret must
+            // Only some errors are about this user. A rate limit or a wrong client secret must
             // not end everyone's sessions.
             RequestTokenError::ServerResponse(rejection)
-                if *rejection.error() != BasicErrorResponseType::InvalidGrant =>
+                if !ERRORS_ABOUT_THE_USER.contains(&rejection.error().as_ref()) =>
             {
                 self.issuer.unavailable_error(&rejection.to_string())
             }

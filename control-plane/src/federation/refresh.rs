@@ -18,6 +18,8 @@ use super::{FederationService, LoginError, LoginProgress};
 const GRANT_SEALING_PURPOSE: &str = "refresh token";
 /// The maximum lifetime of a login, however long the provider would allow.
 const LOGIN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
+/// The longest that a renewal waits for others of the same login.
+const RENEWAL_QUEUE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 /// The name under which the log records a refresh token that Writ cannot decrypt.
 const UNKNOWN_TOKEN_LABEL: &str = "an unknown refresh token";
 
@@ -116,7 +118,12 @@ impl FederationService {
     async fn renew(&self, refresh_token: String) -> Result<LoginProgress, LoginError> {
         let grant = self.open_grant(&refresh_token);
         let grant = self.record_if_login_refused(UNKNOWN_TOKEN_LABEL, grant).await?;
-        let _lock = self.logins.lock(&grant.login).await;
+
+        // A long queue of renewals would keep the periodic check of this login waiting.
+        let lock =
+            tokio::time::timeout(RENEWAL_QUEUE_TIMEOUT, self.logins.lock(&grant.login)).await;
+        let _lock =
+            lock.map_err(|_| LoginError::Internal("this login is busy; try again".to_owned()))?;
         let login = self.logins.find(&grant.login)?.ok_or_else(login_ended_error);
         let mut login = self.record_if_login_refused(&grant.label, login).await?;
 
@@ -127,7 +134,7 @@ impl FederationService {
             return Err(self.end_login(&login, reason).await);
         }
 
-        let client = self.reachable_client(&login.provider, &login.issuer).await;
+        let client = self.reachable_client(&login.provider, &login.issuer, &self.issuers).await;
         if let ProviderAnswer::Missing(problem) = self.check_login(&mut login, &client).await? {
             self.record_refused_login(&login.label(), &problem).await;
             if self.leader.now() >= self.timing.end_of_grace(&login) {
@@ -180,8 +187,9 @@ impl FederationService {
         &self,
         provider: &ProviderName,
         issuer: &str,
+        issuers: &super::issuers::IssuerClients,
     ) -> Result<OidcClient, LoginError> {
-        let client = self.client_for_issuer(provider, issuer).await?;
+        let client = self.client_for_issuer(provider, issuer, issuers).await?;
         client.check_reachable().await?;
         Ok(client)
     }

@@ -122,7 +122,7 @@ impl FederationService {
         provider: &ProviderName,
         flow: LoginFlow,
     ) -> Result<(LoginStart, FlowState), LoginError> {
-        let client = self.oidc_client(provider).await?;
+        let client = self.oidc_client(provider, &self.issuers).await?;
 
         match flow {
             LoginFlow::Device => {
@@ -196,7 +196,7 @@ impl FederationService {
         }
 
         // Obtain the provider's tokens.
-        let client = self.client_for_issuer(&provider, &issuer).await?;
+        let client = self.client_for_issuer(&provider, &issuer, &self.issuers).await?;
         let (tokens, nonce) = match flow {
             FlowState::Browser(flow) => {
                 let nonce = flow.nonce.clone();
@@ -250,13 +250,14 @@ impl FederationService {
         &self,
         provider: &ProviderName,
         issuer: &str,
+        issuers: &super::issuers::IssuerClients,
     ) -> Result<OidcClient, LoginError> {
         if self.leader.state().credentials.federation.provider(provider)?.settings.issuer.url
             != issuer
         {
             return Err(LoginError::Refused(format!("{provider} was replaced; run `writ login`")));
         }
-        self.oidc_client(provider).await
+        self.oidc_client(provider, issuers).await
     }
 
     /// Creates or updates the Writ user for the verified `claims` of an identity provider, and
