@@ -28,8 +28,11 @@ pub(super) fn may_remove_rows_by_ddl(text: &str, catalog: &Catalog) -> bool {
         return false;
     }
 
-    // This constant is a value of TG_OP. The start of a command would need a space.
-    let tokens = tokenize(&text.replace("'TRUNCATE'", "''"));
+    // This constant is a value of TG_OP. The start of a command would need a space, or a concatenation.
+    let is_concatenated =
+        text.split("'TRUNCATE'").skip(1).any(|rest| rest.trim_start().starts_with("||"));
+    let tokens =
+        tokenize(&if is_concatenated { text.to_owned() } else { text.replace("'TRUNCATE'", "''") });
     let is_dynamic = has_token(&tokens, "execute");
     let mut statements = tokens.split(|token| token == ";");
     statements.any(|statement| {
