@@ -48,8 +48,8 @@ def signed_by(key, message, signature):
     return len(signature) == 64 and s < ORDER and r and a and times(s, point(BASE)) == add(r, times(challenge % ORDER, a))
 
 def signer(keys, its):
-    """Returns the key in the text of a checkpoint.pub that has signed a checkpoint. A retired key, KEY:RECORDS, signs no later records."""
-    usable = [bytes.fromhex(key) for key, _, records in (word.partition(":") for word in keys.split()) if not records or its["size"] <= int(records)]
+    """Returns the key in the text of a checkpoint.pub that has signed a checkpoint. A retired key, KEY:RECORDS:TIME, signs no later records."""
+    usable = [bytes.fromhex(key) for key, *bounds in (word.split(":") for word in keys.split()) if not bounds or its["size"] <= int(bounds[0])]
     return next((key for key in usable if sha256(key)[:8].hex() == its["key"] and signed_by(key, its["signed"], its["signature"])), None)
 
 def cosigners(policy, note, last, signers):
@@ -343,6 +343,9 @@ def check(directory, options):
         insert("checkpoints", place, its["lake"], its["number"], its["size"], its["root"].hex(), its["key"], its["at"], json.dumps(its["heads"]))
         if not all(signer(keys, its) for keys in {trusted, manifest["key"]} - {None}):
             wrong("manifest.json", f"checkpoint {its['number']} is not signed with this key; it names key {its['key']}")
+    for key, _, retired_at in (word.split(":") for word in (trusted.split()[1:] if options.key else ())):
+        if signer(key, last) and int(retired_at) < us(manifest["setup"]["settings"]["period_end"]):
+            wrong("manifest.json", "the pack's key was retired before the end of its period")
     note, policy = bytes.fromhex(manifest.get("cosigned", "")).decode(), options.witness_policy
     signers = {signer(manifest["key"] or "", its) for its in (first, last) if its}
     if (witnesses := policy and cosigners(policy.read_text(), note, last, signers)) == []:
@@ -370,7 +373,7 @@ if __name__ == "__main__":
     parser.add_argument("--seed", help="draw a sample of statements with this seed")
     parser.add_argument("--size", type=int, default=25)
     options = parser.parse_args()
-    if options.key and not (options.key.is_file() and re.fullmatch(rb"\s*[0-9a-fA-F]{64}(\s+[0-9a-fA-F]{64}:\d+)*\s*", options.key.read_bytes())):
+    if options.key and not (options.key.is_file() and re.fullmatch(rb"\s*[0-9a-fA-F]{64}(\s+[0-9a-fA-F]{64}:\d+:\d+)*\s*", options.key.read_bytes())):
         parser.error(f"{options.key} is not a checkpoint key: expected one line of 64 hexadecimal digits, and then the retired keys")
     for line in (" ".join(line.split()) for line in options.anchor):
         if f"{line[:-15]} check={sha256(line[:-15].encode()).hex()[:8]}" != line:

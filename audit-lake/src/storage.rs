@@ -193,19 +193,24 @@ impl LockedStorage {
 }
 
 /// Replaces the checkpoint key of a stopped lake that is the writer, and returns the public keys (ADR 36).
-pub async fn rotate_checkpoint_key(config: &StorageConfig) -> Result<CheckpointKeys, LakeError> {
+pub async fn rotate_checkpoint_key(
+    config: &StorageConfig,
+    now: writ_model::Timestamp,
+) -> Result<CheckpointKeys, LakeError> {
     // Opening a lake would otherwise create one.
     checkpoints::keys::load(&config.key_file, &config.key_files)?;
     let storage = LockedStorage::open(config).await?;
 
     // The rotation takes effect with this one write. After a crash, the next start updates the bucket.
     let records = storage.opened.position.frontier.size();
-    let key = storage.key.successor(&writ_node::random::bytes(), records);
+    let key = storage.key.successor(&writ_node::random::bytes(), records, now);
     let key = key.map_err(|error| StoreError::State(error.to_string()))?;
     checkpoints::keys::replace(&config.key_file, &key, &config.key_files)?;
 
     let bucket = config.bucket.as_deref();
-    run_blocking(|| claim(bucket, &storage.directory, &config.key_file, &config.key_files))?;
+    run_blocking(|| {
+        claim(bucket, &config.name, &storage.directory, &config.key_file, &config.key_files)
+    })?;
     Ok(key.public_keys().clone())
 }
 
@@ -222,7 +227,13 @@ pub(crate) fn lock_and_claim(
     let lock = lock_directory(&directory)?;
     writ_lake_store::layout::remove_temporary_files(&directory);
     let key = run_blocking(|| {
-        claim(config.bucket.as_deref(), &directory, &config.key_file, &config.key_files)
+        claim(
+            config.bucket.as_deref(),
+            &config.name,
+            &directory,
+            &config.key_file,
+            &config.key_files,
+        )
     })?;
     Ok((directory, lock, Arc::new(key)))
 }

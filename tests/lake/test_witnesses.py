@@ -190,6 +190,8 @@ def test_after_a_key_rotation_old_checkpoints_verify_and_the_old_key_signs_nothi
         assert verify_pack(dev, pack, "--witness-policy", policy, "--key", keys)
     assert "since been retired" in dev.writ("evidence", "verify", dev.work / "before", "--key", keys).stdout
     assert not verify_pack(dev, "after", "--witness-policy", policy, "--key", old_keys)
+    (dev.work / "earlier.pub").write_text(keys.read_text().rsplit(":", 1)[0] + ":1")
+    assert not verify_pack(dev, "before", "--witness-policy", policy, "--key", dev.work / "earlier.pub"), "the period ends after the rotation"
     assert "no records from after the last key rotation" in verify(dev, dev.work / "stolen", "--key", keys)["findings"][0]
 
     # A thief continues the lake with the old key.

@@ -152,12 +152,12 @@ def leader_of(machines):
 def test_no_key_is_lost_when_the_leader_crashes_during_a_rotation(site, vault, kms):
     page, first, spare = Page(PAGE), site("cp1"), site("spare")
     example = "--wrapping-key aws-kms:arn:aws:kms:eu-west-1:111122223333:alias/writ"
-    page.run(first, "writ init", {example: f"{vault.flags} --host cp1.example.org --port-base {site.block}"})
+    first.output(page.take("writ init", {example: f"{vault.flags} --host cp1.example.org --port-base {site.block}"})[0])
     machines = [first, site("cp2"), site("cp3")]
     for machine in *machines[1:], spare:
         machine.env.update(kms.variables)
     for machine in machines[1:]:
-        page.run(machine, "writ join", {"TOKEN": first.output("writ join-token control-plane"), example: f"--wrapping-key aws-kms:{kms.arn} --host {machine.host}"})
+        machine.output(page.take("writ join", {"TOKEN": first.output("writ join-token control-plane"), example: f"--wrapping-key aws-kms:{kms.arn} --host {machine.host}"})[0])
 
     # The crashes fall before, in and after the steps of the rotation.
     for delay in 0.1, 0.2, 0.4, 0.8:

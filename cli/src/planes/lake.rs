@@ -310,7 +310,7 @@ pub(super) async fn run_key_command(
 }
 
 async fn rotate_key(settings: &ClientSettings, storage: &StorageConfig) -> Result<()> {
-    let keys = rotate_checkpoint_key(storage).await.map_err(lake_failure)?;
+    let keys = rotate_checkpoint_key(storage, now()).await.map_err(lake_failure)?;
 
     let mut steps = vec!["Back up the new key: `writ lake key export`.".to_owned()];
     if storage.witnesses.is_some() {

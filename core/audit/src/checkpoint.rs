@@ -174,7 +174,7 @@ mod tests {
     fn a_retired_key_vouches_only_for_the_records_before_its_rotation() {
         let old = SigningKey::from_seed(&[5; 32]).expect("seed");
         let new = SigningKey::from_seed(&[6; 32]).expect("seed");
-        let text = format!("{} {}:3", new.public_key(), old.public_key());
+        let text = format!("{} {}:3:1", new.public_key(), old.public_key());
         let keys: crate::CheckpointKeys = text.parse().expect("keys");
         assert_eq!(keys.to_string(), text);
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
-use writ_model::Secret;
+use writ_model::{Secret, Timestamp};
 
 use crate::chain::sha256;
 
@@ -23,7 +23,7 @@ pub enum KeyError {
     #[error("a public checkpoint key must be 64 hexadecimal digits")]
     Public,
     /// A retired key lacks its number of records.
-    #[error("a retired checkpoint key must have the form KEY:RECORDS")]
+    #[error("a retired checkpoint key must have the form KEY:RECORDS:TIME")]
     Retired,
 }
 
@@ -78,11 +78,13 @@ pub struct RetiredKey {
     pub key: PublicKey,
     /// The number of records that the lake had at the rotation. The key cannot vouch for later ones.
     pub records: u64,
+    /// The time of the rotation. The key cannot vouch for an evidence pack that ends later.
+    pub at: Timestamp,
 }
 
 impl fmt::Display for RetiredKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.key, self.records)
+        write!(f, "{}:{}:{}", self.key, self.records, self.at.0)
     }
 }
 
@@ -90,15 +92,18 @@ impl FromStr for RetiredKey {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
-        let (key, records) = text.split_once(':').ok_or(KeyError::Retired)?;
+        let (key, bounds) = text.split_once(':').ok_or(KeyError::Retired)?;
+        let (records, micros) = bounds.split_once(':').ok_or(KeyError::Retired)?;
         let records = records.parse().map_err(|_| KeyError::Retired)?;
-        Ok(Self { key: key.parse()?, records })
+        let at = Timestamp(micros.parse().map_err(|_| KeyError::Retired)?);
+        Ok(Self { key: key.parse()?, records, at })
     }
 }
 
 /// A lake's public keys, as in `checkpoint.pub` (ADR 36).
 ///
-/// The text form is one line: the current key, and then each retired key as `KEY:RECORDS`, newest first.
+/// The text form is one line: the current key, and then each retired key as `KEY:RECORDS:TIME`, newest first.
+/// The time is in microseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointKeys {
     /// The key that signs.
@@ -183,10 +188,15 @@ impl SigningKey {
         Ok(Self { seed: Secret::new(seed.to_vec()), pair, public: PublicKey(public).into() })
     }
 
-    /// Returns the key that replaces this one when the lake has `records` records.
-    pub fn successor(&self, seed: &[u8; KEY_BYTES], records: u64) -> Result<Self, KeyError> {
+    /// Returns the key that replaces this one at the time `at`, when the lake has `records` records.
+    pub fn successor(
+        &self,
+        seed: &[u8; KEY_BYTES],
+        records: u64,
+        at: Timestamp,
+    ) -> Result<Self, KeyError> {
         let mut successor = Self::from_seed(seed)?;
-        successor.public.retired.push(RetiredKey { key: self.public.current, records });
+        successor.public.retired.push(RetiredKey { key: self.public.current, records, at });
         successor.public.retired.extend(&self.public.retired);
         Ok(successor)
     }

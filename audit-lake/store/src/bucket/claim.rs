@@ -16,13 +16,14 @@ use crate::error::StoreError;
 /// The marker file in a lake's directory that names the bucket of which the directory is a copy.
 const BUCKET_MARKER_FILE: &str = "copy-of";
 
-/// Binds `bucket` to the lake in the directory `lake`, and returns the lake's signing key. Creates
+/// Binds `bucket` to the lake `name` in the directory `lake`, and returns the lake's signing key. Creates
 /// the key if the lake is new.
 ///
 /// A lake claims a bucket by storing its public key there. This prevents a configuration mistake
 /// from starting a second lake in the same bucket, or from abandoning the bucket.
 pub fn claim(
     bucket: Option<&Bucket>,
+    name: &str,
     lake: &Path,
     key_file: &Path,
     key_files: &KeyFiles,
@@ -64,7 +65,13 @@ pub fn claim(
             return Err(other_lake_error(bucket, key_file));
         }
 
-        // The lake has rotated its key.
+        // The lake has rotated its key. If that was interrupted, another lake may have gone on with the old one.
+        if bucket.current_term(key.public_keys())?.is_some_and(|term| term.lake != name) {
+            return Err(bucket.setup_error(format!(
+                "another lake became its writer before this one had finished a key rotation; delete {}, and give this lake the writer's key with `writ lake key import`",
+                key_file.display()
+            )));
+        }
         bucket.put(PUBLIC_KEY_OBJECT, &own_claim, PutMode::Overwrite)?;
     }
     // Another lake may have claimed the bucket since we looked, so the write must not overwrite.

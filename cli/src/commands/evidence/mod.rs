@@ -279,6 +279,7 @@ fn verify(
         "findings": findings,
         "not_proven": not_proven,
         "cosigned_by": cosigners,
+        "key_retired": report.is_key_retired,
     });
 
     print_result(settings.format, &text, &value);

@@ -9,7 +9,7 @@ WITH shape (pattern) AS (
         || '"leavers":(null|\[({"person":%,"left_at":@(,"returned":@)?},?)*\]),("responses":\[({"test":=,"item":=,"response":=},?)+\],)?'
         || '("published_at":"https?://[^"]*",)?'
         || '("organization":~,)?("system":~,)?("preparer":~,)?"exported_at":@,'
-        || '"writ_version":"writ [0-9A-Za-z.+-]{1,40}"},"first_checkpoint":(null|&),"last_checkpoint":&,"key":(null|"[0-9a-f]+( [0-9a-f]+:[0-9]+)*"),("cosigned":&,)?'
+        || '"writ_version":"writ [0-9A-Za-z.+-]{1,40}"},"first_checkpoint":(null|&),"last_checkpoint":&,"key":(null|"[0-9a-f]+( [0-9a-f]+:[0-9]+:[0-9]+)*"),("cosigned":&,)?'
         || '"tables":{[^{}]*},"files":\[({"name":%,"bytes":\d+,"sha256":&},?)*\]}\Z'
 ), written (pattern) AS (
     SELECT replace(replace(replace(replace(replace(replace(pattern, '=', '"([^"\\]|\\["\\]){0,1000}"'), '~', '"([^"\\]|\\["\\]){1,120}"'),

@@ -372,7 +372,16 @@ fn fold_and_verify_records(
 
     // If the auditor supplied keys, one of them must have signed each checkpoint.
     if let Some(keys) = trusted.keys {
-        report.is_key_retired = keys.current.id() != checkpoints.last.key;
+        // The thief of a retired key could invent a short lake with any dates.
+        let retired = keys.retired.iter().find(|it| it.key.id() == checkpoints.last.key);
+        report.is_key_retired = retired.is_some();
+        if retired.is_some_and(|it| it.at.0 < manifest.setup.settings.period_end.micros()) {
+            report.add_failure(
+                MANIFEST_FILE,
+                "the pack's key was retired before the end of its period",
+            );
+        }
+
         let signature_errors = checkpoints.check_signatures(keys);
         for error in &signature_errors {
             report.add_failure(MANIFEST_FILE, error);
