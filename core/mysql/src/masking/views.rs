@@ -9,7 +9,7 @@ use std::ops::Range;
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnMasks, ColumnRef, MaskKind, OpaqueReason, StatementFacts};
 
-use super::view_literals::check_collation;
+use super::view_literals::ViewLiterals;
 use super::{Edit, StatementMasker, TableMasks, expressions, splice};
 use crate::NameScope;
 use crate::analyzer::{IndirectUse, StatementAnalyzer, tables_behind};
@@ -212,7 +212,9 @@ fn exact_definition(
     if (0..tokens.len()).any(is_converted) {
         return Err("it has a literal in another character set".to_owned());
     }
-    check_collation(&tokens, &view.literal_collation, &session.literal_collation)?;
+
+    let literals = ViewLiterals { tokens: &tokens, collation: &view.literal_collation };
+    literals.check_collation(&session.literal_collation)?;
     if session.reads_empty_string_as_null && definition.contains("''") {
         return Err(
             "it has an empty string, which this session's SQL mode reads as NULL".to_owned()

@@ -21,12 +21,6 @@ fn column_name_at(tokens: &Tokens, at: usize) -> Option<String> {
     tokens.exact_identifier(at)
 }
 
-/// Returns true for a string, or a number of several digits.
-fn is_data_constant(tokens: &Tokens, at: usize) -> bool {
-    let kind = tokens.kind(at);
-    kind == TokenKind::String || (kind == TokenKind::Number && tokens.span(at..at + 1).len() > 1)
-}
-
 impl FlowTracer<'_> {
     pub(super) fn exists(&self, table: &TableName) -> bool {
         let is_in_catalog = self.catalog.table(&table.schema, &table.name).is_some();
@@ -66,7 +60,11 @@ impl FlowTracer<'_> {
             (_, "table") => self.trace_alter_table(tokens, &name),
             (_, "view") if self.calls.is_empty() => {
                 let mut query = name.tokens.end..tokens.len();
-                self.trace.define_view(query.any(|at| is_data_constant(tokens, at)));
+                let has_data_constant = query.any(|at| match tokens.kind(at) {
+                    TokenKind::Number => tokens.span(at..at + 1).len() > 1,
+                    kind => kind == TokenKind::String,
+                });
+                self.trace.define_view(has_data_constant);
             }
             // A routine can read its new view before the catalog has it.
             (_, "view") => {
