@@ -149,6 +149,15 @@ fn prepare_data_directory(config: &ControlPlaneConfig) -> Result<(), StartError>
     Ok(writ_node::prepare_data_directory(&config.data_dir)?)
 }
 
+fn load_keys(
+    config: &ControlPlaneConfig,
+    ports: &ControlPlanePorts,
+) -> Result<ControlPlaneKeys, StartError> {
+    let directory = config.data_dir.join("keys");
+    let now = (ports.clock)();
+    Ok(ControlPlaneKeys::load_or_generate(&directory, now, &ports.random, &ports.key_files)?)
+}
+
 /// Starts a control plane node: its Raft-replicated event log, its servers and its background
 /// tasks. `ports` supplies the dependencies that the caller provides, such as the clock and the
 /// source of randomness.
@@ -171,13 +180,7 @@ async fn start_services(
 
     // Load this node's log, keys and identity from the data directory.
     let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
-    let keys_dir = config.data_dir.join("keys");
-    let keys = Arc::new(ControlPlaneKeys::load_or_generate(
-        &keys_dir,
-        (ports.clock)(),
-        &ports.random,
-        &ports.key_files,
-    )?);
+    let keys = Arc::new(load_keys(&config, &ports)?);
     let ids = IdGenerator { random: Arc::clone(&ports.random) };
     let identity = MemberIdentity::load_or_create(&config.data_dir, &store, config.node_id, &ids)?;
     let connector = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity };

@@ -379,7 +379,6 @@ fn control_plane_config(dir: &Path, settings: &DevSettings) -> ControlPlaneFile 
         keys: crate::planes::KeyOptions::default(),
         listen: settings.client_listen_addr(settings.control_plane_addr()),
         host_names: certificate_host_names(),
-        lake_ingest: Some(settings.lake_ingest_addr().to_string()),
         token_valid_seconds: 12 * HOUR_SECONDS,
         single_sign_on: crate::planes::SingleSignOnOptions::default(),
         bootstrap: crate::planes::BootstrapOptions { first_admin, ..Default::default() },
@@ -394,7 +393,11 @@ fn control_plane_config(dir: &Path, settings: &DevSettings) -> ControlPlaneFile 
         shares_host: false,
         election_timeout_ms: None,
         kubernetes: None,
-        lake: crate::planes::LakeQueryOptions { lake_sql: Some(lake_sql), ..Default::default() },
+        lake: crate::planes::LakeOptions {
+            lake_ingest: Some(settings.lake_ingest_addr().to_string()),
+            lake_sql: Some(lake_sql),
+            ..Default::default()
+        },
     }
 }
 

@@ -129,7 +129,7 @@ pub(crate) async fn restore(
         key_text.parse().map_err(|error: InvalidRecoveryKey| Failure::usage(error.to_string()))?;
 
     // Events that were written after the backup can be recovered from the lake.
-    let lake = match &config.lake_ingest {
+    let lake = match &config.lake.lake_ingest {
         Some(address) if !without_lake => {
             Some(LakeEndpoint { address: address.clone(), node_id: config.node_id })
         }

@@ -7,7 +7,7 @@ use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use toml::Value;
 
 use super::{
-    BootstrapOptions, ControlPlaneFile, EdgeFile, KeyOptions, LakeFile, LakeQueryOptions,
+    BootstrapOptions, ControlPlaneFile, EdgeFile, KeyOptions, LakeFile, LakeOptions,
     SingleSignOnOptions, WorkerFile,
 };
 use crate::failure::{Failure, Result, closest_spelling, file_error, suggest_for_unknown_field};
@@ -41,7 +41,7 @@ impl ConfigFile for ControlPlaneFile {
             struct_field_names::<Self>(),
             struct_field_names::<KeyOptions>(),
             struct_field_names::<BootstrapOptions>(),
-            struct_field_names::<LakeQueryOptions>(),
+            struct_field_names::<LakeOptions>(),
             struct_field_names::<SingleSignOnOptions>(),
         ]
         .concat()
@@ -50,7 +50,7 @@ impl ConfigFile for ControlPlaneFile {
     /// serde's own flattening would leave the option's name out of errors.
     fn from_table(table: toml::Table) -> std::result::Result<Self, toml::de::Error> {
         let (bootstrap, rest) = split_options::<BootstrapOptions>(table);
-        let (lake, rest) = split_options::<LakeQueryOptions>(rest);
+        let (lake, rest) = split_options::<LakeOptions>(rest);
         let (single_sign_on, rest) = split_options::<SingleSignOnOptions>(rest);
         Ok(Self {
             bootstrap: bootstrap.try_into()?,

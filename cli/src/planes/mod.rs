@@ -28,7 +28,7 @@ pub(crate) use config_file::{load, load_given_or_default_path};
 pub(crate) use http_options::is_tls_or_loopback;
 pub(crate) use key_options::KeyOptions;
 pub(crate) use options::{
-    BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, LakeQueryOptions, SingleSignOnOptions,
+    BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, LakeOptions, SingleSignOnOptions,
     WorkerFile, sessions_per_agent_max,
 };
 pub(crate) use startup::RunningPlane;

@@ -24,9 +24,6 @@ pub(crate) struct ControlPlaneFile {
     pub(crate) listen: SocketAddr,
     /// The host names and addresses at which the node is reached.
     pub(crate) host_names: Vec<String>,
-    /// The `host:port` of the lake's ingest endpoint, which receives control events.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) lake_ingest: Option<String>,
     /// The default token lifetime, in seconds.
     #[serde(default = "token_valid_seconds")]
     pub(crate) token_valid_seconds: u64,
@@ -57,9 +54,9 @@ pub(crate) struct ControlPlaneFile {
     /// The URL at which browsers reach the console.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) console_url: Option<String>,
-    /// The options for queries to the lake. [`super::config_file`] fills them.
+    /// The options about the lake. [`super::config_file`] fills them.
     #[serde(flatten, skip_deserializing)]
-    pub(crate) lake: LakeQueryOptions,
+    pub(crate) lake: LakeOptions,
     /// The listen address for `/metrics`, `/livez` and `/readyz`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) metrics_listen: Option<SocketAddr>,
@@ -99,9 +96,12 @@ pub(crate) struct BootstrapOptions {
     pub(crate) first_admin: Option<String>,
 }
 
-/// The lake that the console and the detection rules query, in `control-plane.toml`.
+/// The lake that receives the events, and that the console and the detection rules query, in `control-plane.toml`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LakeQueryOptions {
+pub(crate) struct LakeOptions {
+    /// The `host:port` of the lake's ingest endpoint, which receives control events.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lake_ingest: Option<String>,
     /// The `host:port` of the lake's SQL endpoint, which the console queries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lake_sql: Option<String>,

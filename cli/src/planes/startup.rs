@@ -118,7 +118,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         data_dir: file.data_dir,
         listen: file.listen,
         host_names: file.host_names,
-        lake_ingest: file.lake_ingest,
+        lake_ingest: file.lake.lake_ingest,
         token_valid: DurationMs::from_seconds(file.token_valid_seconds),
         login_timing,
         first_login,
@@ -218,7 +218,6 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         transport,
         name,
         environment,
-        key_files: file.keys.open_for_service(&file.data_dir).await?,
         data_dir: file.data_dir,
         listen: file.listen,
         host_names: file.host_names,
@@ -257,6 +256,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         clock: clock(),
         new_session_id: Arc::new(new_session_id),
         random: Arc::new(writ_node::random::fill),
+        key_files: file.keys.open_for_service(&config.data_dir).await?,
     };
     match start(config, ports).await {
         Ok(running) => Ok(RunningPlane::Edge(Box::new(running))),

@@ -234,7 +234,19 @@ async fn populate_edge(
     let channel = enroll_or_load(&node).await?.channel(url, PeerRole::ControlPlane)?;
     let mut edge = EdgeServiceClient::new(channel).max_encoding_message_size(usize::MAX);
 
-    let column = |number: u64| v1::ColumnClassification {
+    let columns = (0..COLUMNS).map(classified_column).collect();
+    let classification = Some(v1::DatabaseClassification { database: "shop".into(), columns });
+    edge.report_classification(v1::ReportClassificationRequest {
+        classification,
+        difference: None,
+    })
+    .await?;
+
+    Ok(edge)
+}
+
+fn classified_column(number: u64) -> v1::ColumnClassification {
+    v1::ColumnClassification {
         untrusted: false,
         schema: "public".into(),
         relation: format!("table_{}", number / 100),
@@ -248,16 +260,7 @@ async fn populate_edge(
         confidence_percent: 95,
         reason: "its name, and 50 of 50 values".into(),
         source: v1::ClassificationSource::Detected.into(),
-    };
-    let columns = (0..COLUMNS).map(column).collect();
-    let classification = Some(v1::DatabaseClassification { database: "shop".into(), columns });
-    edge.report_classification(v1::ReportClassificationRequest {
-        classification,
-        difference: None,
-    })
-    .await?;
-
-    Ok(edge)
+    }
 }
 
 async fn populate_approvals(edge: &mut EdgeServiceClient<Channel>) -> Result<()> {

@@ -49,8 +49,6 @@ pub struct EdgeProcessConfig {
     pub environment: EnvironmentName,
     /// Directory for the certificate, the last known good configuration and the spool.
     pub data_dir: PathBuf,
-    /// The access to the key files in that directory.
-    pub key_files: writ_node::KeyFiles,
     /// The address of the main port, for PostgreSQL clients and scripts.
     pub listen: SocketAddr,
     /// Host names and IP addresses that clients use to reach the edge.
@@ -110,6 +108,8 @@ pub struct EdgePorts {
     pub new_session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
     /// Fills a buffer with cryptographically secure random bytes.
     pub random: crate::login::RandomSource,
+    /// The access to the key files in the data directory.
+    pub key_files: writ_node::KeyFiles,
 }
 
 /// A running edge.
@@ -185,13 +185,13 @@ async fn start_services(
     // Open the local resources, and enroll with the control plane if this is the first start.
     writ_node::prepare_data_directory(&config.data_dir)?;
     let sockets = EdgeSockets::open(&config).await?;
-    let node = node_config(&config);
+    let node = node_config(&config, &ports);
     let identity = enroll_or_load(&node).await?;
     let mask_key = MaskKey::open(
         config.mask_key_file.as_deref(),
         &config.data_dir,
         &*ports.random,
-        &config.key_files,
+        &ports.key_files,
     )?;
     let mut edge = EdgeComponents::open(config, ports, identity)?;
 
@@ -300,7 +300,7 @@ async fn start_accepting_clients(
     })
 }
 
-fn node_config(config: &EdgeProcessConfig) -> NodeConfig {
+fn node_config(config: &EdgeProcessConfig, ports: &EdgePorts) -> NodeConfig {
     NodeConfig {
         kind: v1::NodeKind::Edge,
         name: config.name.to_string(),
@@ -310,6 +310,6 @@ fn node_config(config: &EdgeProcessConfig) -> NodeConfig {
         ca_file: config.ca_file.clone(),
         join_token: config.join_token.clone(),
         data_dir: config.data_dir.clone(),
-        key_files: config.key_files.clone(),
+        key_files: ports.key_files.clone(),
     }
 }

@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 use writ_model::credential::is_aws_region;
 use writ_model::crypto::{Sha256, hmac_sha256};
 
-use super::store::{self, StoreError, non_empty_env};
+use super::store::{self, SecretStoreError, non_empty_env};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const PERCENT_ENCODED_CHARS: &AsciiSet =
@@ -43,13 +43,14 @@ impl AwsService {
     };
 
     /// Returns the service's URL in `region`, unless the environment names another.
-    fn url(self, region: &str) -> Result<reqwest::Url, StoreError> {
+    fn url(self, region: &str) -> Result<reqwest::Url, SecretStoreError> {
         let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
         let endpoint = non_empty_env(self.endpoint_variable)
             .or_else(|| non_empty_env("AWS_ENDPOINT_URL"))
             .unwrap_or_else(|| format!("https://{}.{region}.{domain}", self.name));
-        reqwest::Url::parse(&endpoint)
-            .map_err(|why| StoreError::Refused(format!("has an invalid endpoint URL ({why})")))
+        reqwest::Url::parse(&endpoint).map_err(|why| {
+            SecretStoreError::Refused(format!("has an invalid endpoint URL ({why})"))
+        })
     }
 }
 
@@ -168,11 +169,12 @@ impl AwsIdentity {
         operation: &str,
         resource: &str,
         body: &Value,
-    ) -> Result<(StatusCode, Value), StoreError> {
+    ) -> Result<(StatusCode, Value), SecretStoreError> {
         // An ARN has the form `arn:partition:service:region:...`.
-        let region = resolve_region(resource.split(':').nth(3)).map_err(StoreError::Refused)?;
+        let region =
+            resolve_region(resource.split(':').nth(3)).map_err(SecretStoreError::Refused)?;
         let url = service.url(&region)?;
-        let keys = self.load_access_keys().await.map_err(StoreError::Unavailable)?;
+        let keys = self.load_access_keys().await.map_err(SecretStoreError::Unavailable)?;
         let signer = RequestSigner::new(&keys, &region, service.name, OffsetDateTime::now_utc());
 
         let target = format!("{}.{operation}", service.target_prefix);

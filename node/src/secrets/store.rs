@@ -14,7 +14,7 @@ const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// A phrase that follows the store's name. It never contains a secret.
 #[derive(Debug, Clone)]
-pub enum StoreError {
+pub enum SecretStoreError {
     /// The secret does not exist, or access to it is denied. A cached copy is dropped.
     Refused(String),
     /// The store does not work. A cached copy stays in use until its lifetime ends.
@@ -28,16 +28,17 @@ pub fn non_empty_env(name: &str) -> Option<String> {
 }
 
 /// Returns a client for `url` that trusts the system's CAs.
-pub fn build_http_client(url: &str) -> Result<Client, StoreError> {
+pub fn build_http_client(url: &str) -> Result<Client, SecretStoreError> {
     http_client::builder(url, None, ProxyUse::ForHttps)
         .map_err(|error| error.to_string())
         .and_then(|it| it.build().map_err(http_client::describe_error))
-        .map_err(StoreError::Unavailable)
+        .map_err(SecretStoreError::Unavailable)
 }
 
 /// Returns a response's status and body. A body that is not JSON is null.
-pub async fn fetch_json(request: RequestBuilder) -> Result<(StatusCode, Value), StoreError> {
-    let unreachable = |why: String| StoreError::Unavailable(format!("cannot be reached ({why})"));
+pub async fn fetch_json(request: RequestBuilder) -> Result<(StatusCode, Value), SecretStoreError> {
+    let unreachable =
+        |why: String| SecretStoreError::Unavailable(format!("cannot be reached ({why})"));
     let response =
         request.send().await.map_err(http_client::describe_error).map_err(unreachable)?;
     let status = response.status();
@@ -49,15 +50,15 @@ pub async fn fetch_json(request: RequestBuilder) -> Result<(StatusCode, Value), 
 
 /// Returns the error for a cloud provider's response without a secret. `code` is the provider's name for the error.
 #[must_use]
-pub fn provider_error(status: StatusCode, code: &Value) -> StoreError {
+pub fn provider_error(status: StatusCode, code: &Value) -> SecretStoreError {
     let code =
         code.as_str().filter(|it| it.len() <= 100 && it.bytes().all(|it| it.is_ascii_graphic()));
     let reason =
         format!("returned {status} ({})", code.unwrap_or("the response is not understood"));
     match (status.as_u16(), code) {
         (400 | 401 | 403 | 404, Some(code)) if !code.contains("Throttl") => {
-            StoreError::Refused(reason)
+            SecretStoreError::Refused(reason)
         }
-        _ => StoreError::Unavailable(reason),
+        _ => SecretStoreError::Unavailable(reason),
     }
 }

@@ -8,7 +8,7 @@ use reqwest::header::HeaderValue;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
-use super::store::{self, StoreError};
+use super::store::{self, SecretStoreError};
 use crate::http_client::{self, ProxyUse};
 
 /// The settings for connecting to Vault.
@@ -51,9 +51,9 @@ impl VaultServer {
         &self,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<(StatusCode, Value), StoreError> {
+    ) -> Result<(StatusCode, Value), SecretStoreError> {
         let url = self.address.url(path);
-        let client = self.build_http_client(&url).await.map_err(StoreError::Unavailable)?;
+        let client = self.build_http_client(&url).await.map_err(SecretStoreError::Unavailable)?;
         let method = if body.is_some() { Method::POST } else { Method::GET };
 
         let mut request = client
@@ -83,14 +83,16 @@ impl VaultServer {
             .map_err(|why| unusable(&why))
     }
 
-    async fn read_token(&self) -> Result<HeaderValue, StoreError> {
+    async fn read_token(&self) -> Result<HeaderValue, SecretStoreError> {
         let file = &self.config.token_file;
         let token = tokio::fs::read_to_string(file).await.map_err(|error| {
             let file = file.display();
-            StoreError::Unavailable(format!("cannot be queried: {file} cannot be read ({error})"))
+            SecretStoreError::Unavailable(format!(
+                "cannot be queried: {file} cannot be read ({error})"
+            ))
         })?;
         let mut token = HeaderValue::from_str(token.trim())
-            .map_err(|_| StoreError::Refused(format!("{} holds no token", file.display())))?;
+            .map_err(|_| SecretStoreError::Refused(format!("{} holds no token", file.display())))?;
         token.set_sensitive(true);
         Ok(token)
     }

@@ -16,7 +16,7 @@ use writ_model::Secret;
 
 use super::key_files::{DATA_KEY_FILE, DataKey, KeyFiles};
 use super::random;
-use super::store::{RESPONSE_WAIT_MAX, StoreError};
+use super::store::{RESPONSE_WAIT_MAX, SecretStoreError};
 use super::vault::VaultServer;
 use crate::directory::{self, DirectoryKind};
 use crate::{Backoff, NodeError, files};
@@ -265,10 +265,10 @@ impl KeyWrapping {
 
         let reason = match tokio::time::timeout(RESPONSE_WAIT_MAX, request).await {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(StoreError::Refused(reason))) => {
+            Ok(Err(SecretStoreError::Refused(reason))) => {
                 return Err(WrappingError::Refused { key: key.clone(), reason });
             }
-            Ok(Err(StoreError::Unavailable(reason))) => reason,
+            Ok(Err(SecretStoreError::Unavailable(reason))) => reason,
             Err(_) => format!("did not answer within {RESPONSE_WAIT_MAX:?}"),
         };
         Err(WrappingError::Unavailable { key: key.clone(), reason })
@@ -287,7 +287,7 @@ fn not_understood(key: &WrappingKey) -> WrappingError {
 }
 
 #[cfg(feature = "aws")]
-async fn call_kms(id: &str, operation: Operation, input: &str) -> Result<Value, StoreError> {
+async fn call_kms(id: &str, operation: Operation, input: &str) -> Result<Value, SecretStoreError> {
     use super::aws::{AwsIdentity, AwsService};
 
     let (name, input_field) = match operation {
@@ -302,16 +302,16 @@ async fn call_kms(id: &str, operation: Operation, input: &str) -> Result<Value, 
     }
 
     Err(match super::store::provider_error(status, &answer["__type"]) {
-        StoreError::Refused(reason) => StoreError::Refused(format!(
+        SecretStoreError::Refused(reason) => SecretStoreError::Refused(format!(
             "{reason}; check that the key is enabled, and that this machine has kms:Encrypt and kms:Decrypt on it"
         )),
-        unavailable @ StoreError::Unavailable(_) => unavailable,
+        unavailable @ SecretStoreError::Unavailable(_) => unavailable,
     })
 }
 
 #[cfg(not(feature = "aws"))]
-async fn call_kms(_: &str, _: Operation, _: &str) -> Result<Value, StoreError> {
-    Err(StoreError::Refused("cannot be used by the client build of writ".to_owned()))
+async fn call_kms(_: &str, _: Operation, _: &str) -> Result<Value, SecretStoreError> {
+    Err(SecretStoreError::Refused("cannot be used by the client build of writ".to_owned()))
 }
 
 async fn call_transit(
@@ -320,10 +320,10 @@ async fn call_transit(
     name: &str,
     operation: Operation,
     input: &str,
-) -> Result<Value, StoreError> {
+) -> Result<Value, SecretStoreError> {
     let Some(vault) = vault else {
         let reason = "is not configured; set vault_address and vault_token_file";
-        return Err(StoreError::Refused(reason.to_owned()));
+        return Err(SecretStoreError::Refused(reason.to_owned()));
     };
     let (action, body) = match operation {
         Operation::Encrypt => ("encrypt", json!({ "plaintext": input })),
@@ -335,11 +335,11 @@ async fn call_transit(
     match status {
         StatusCode::OK => Ok(answer),
         StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => {
-            Err(StoreError::Refused(format!(
+            Err(SecretStoreError::Refused(format!(
                 "returned {status}; check that the key and its version are usable, and that the token may update {path}"
             )))
         }
         // Vault is sealed, in standby or overloaded.
-        _ => Err(StoreError::Unavailable(format!("returned {status}"))),
+        _ => Err(SecretStoreError::Unavailable(format!("returned {status}"))),
     }
 }

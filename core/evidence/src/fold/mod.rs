@@ -338,10 +338,8 @@ impl<'s> RecordFold<'s> {
     /// Builds the tables of the audit period, on which the compliance tests run, from all the audit
     /// records that were consumed. `events` are the control plane's administrative events among
     /// them.
-    pub(crate) fn finish(self) -> FoldOutput {
+    pub(crate) fn finish(mut self) -> FoldOutput {
         let Self { options, mut events, mut names, statements, mut sessions, streams, .. } = self;
-        let mut failed_logins = self.failed_logins;
-        let mut record_reads = self.reads;
         let mut servers = self.servers;
         let settings = &options.settings;
 
@@ -366,8 +364,8 @@ impl<'s> RecordFold<'s> {
         statement_rows.sort_by_key(|row| row.time);
         access.sort_by_key(|row| row.time);
         session_rows.sort_by_key(|row| row.time);
-        failed_logins.sort_by_key(|row| row.time);
-        record_reads.sort_by_key(|row| row.time);
+        self.failed_logins.sort_by_key(|row| row.time);
+        self.reads.sort_by_key(|row| row.time);
 
         let edges = streams::enrolled_edges(&events);
         let is_day = false;
@@ -376,7 +374,7 @@ impl<'s> RecordFold<'s> {
             statements: statement_rows,
             access,
             sessions: session_rows,
-            connections_refused: failed_logins,
+            connections_refused: self.failed_logins,
             approvals,
             approval_uses,
             accounts,
@@ -387,7 +385,7 @@ impl<'s> RecordFold<'s> {
             streams: streams.stream_rows(&edges, settings, is_day),
             server_sessions: servers.daily_rows(settings, &mut names),
             server_roles: servers.role_rows(&mut names),
-            record_reads,
+            record_reads: self.reads,
             alerts: alerts::alert_rows(&events, settings, &mut names),
             detection_days: alerts::detection_days(&events, settings),
             review_items: reviews::review_item_rows(&events, settings, &mut names),

@@ -10,7 +10,7 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use writ_node::secrets::store::{self, StoreError, build_http_client, non_empty_env};
+use writ_node::secrets::store::{self, SecretStoreError, build_http_client, non_empty_env};
 
 use super::store::{SecretLifetime, StoreAnswer, StoredLogin};
 
@@ -36,9 +36,9 @@ async fn request_token(request: RequestBuilder) -> StoreAnswer {
     Ok((StoredLogin::new(None, token), SecretLifetime::Expires(lifetime)))
 }
 
-async fn read_credential_file(file: &str) -> Result<String, StoreError> {
+async fn read_credential_file(file: &str) -> Result<String, SecretStoreError> {
     tokio::fs::read_to_string(file).await.map_err(|error| {
-        StoreError::Unavailable(format!("cannot be queried: {file} cannot be read ({error})"))
+        SecretStoreError::Unavailable(format!("cannot be queried: {file} cannot be read ({error})"))
     })
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn fetch_cloud_sql_token() -> StoreAnswer {
         let key = read_credential_file(&file).await?;
         let Some((url, assertion)) = sign_jwt_assertion(&key) else {
             let reason = format!("cannot be queried: {file} is not a service account's key");
-            return Err(StoreError::Unavailable(reason));
+            return Err(SecretStoreError::Unavailable(reason));
         };
 
         let client = build_http_client(&url)?;
@@ -123,7 +123,7 @@ pub(super) async fn fetch_azure_token() -> StoreAnswer {
 
     // Exchange the credential for a token with the OAuth client credentials grant.
     let tenant = non_empty_env("AZURE_TENANT_ID").ok_or_else(|| {
-        StoreError::Refused("needs AZURE_TENANT_ID in the edge's environment".to_owned())
+        SecretStoreError::Refused("needs AZURE_TENANT_ID in the edge's environment".to_owned())
     })?;
     fields.extend([
         ("grant_type", "client_credentials".to_owned()),
@@ -135,7 +135,7 @@ pub(super) async fn fetch_azure_token() -> StoreAnswer {
 }
 
 /// Starts a request to the identity endpoint of App Service and Container Apps, or else to that of a virtual machine.
-fn managed_identity_request() -> Result<RequestBuilder, StoreError> {
+fn managed_identity_request() -> Result<RequestBuilder, SecretStoreError> {
     if let Some((url, secret)) =
         non_empty_env("IDENTITY_ENDPOINT").zip(non_empty_env("IDENTITY_HEADER"))
     {

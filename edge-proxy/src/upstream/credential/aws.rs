@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use writ_model::config::Database;
 use writ_model::credential::is_aws_region;
 use writ_node::secrets::aws::{AwsIdentity, AwsService, resolve_region};
-use writ_node::secrets::store::{self, StoreError};
+use writ_node::secrets::store::{self, SecretStoreError};
 
 use super::store::{SecretLifetime, StoreAnswer, StoredLogin};
 
@@ -50,7 +50,7 @@ impl AwsLogins {
     }
 
     /// Parses a secret, which is the password itself or a JSON object with a `password` field.
-    fn parse_secret_string(text: &str) -> Result<StoredLogin, StoreError> {
+    fn parse_secret_string(text: &str) -> Result<StoredLogin, SecretStoreError> {
         let is_bare_password = !text.is_empty() && !text.trim_start().starts_with('{');
         if is_bare_password {
             return Ok(StoredLogin::new(None, text));
@@ -60,7 +60,7 @@ impl AwsLogins {
         let password = fields["password"]
             .as_str()
             .filter(|password| !password.is_empty())
-            .ok_or_else(|| StoreError::Unavailable("has no `password` field".to_owned()))?;
+            .ok_or_else(|| SecretStoreError::Unavailable("has no `password` field".to_owned()))?;
         Ok(StoredLogin::new(fields["username"].as_str(), password))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use writ_model::Secret;
-use writ_node::secrets::store::{RESPONSE_WAIT_MAX, StoreError};
+use writ_node::secrets::store::{RESPONSE_WAIT_MAX, SecretStoreError};
 
 /// The time after which a store is asked again. A shorter lifetime reduces it.
 const SECRET_CACHE_TTL: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ pub(in crate::upstream) enum SecretLifetime {
     Rotates(Duration),
 }
 
-pub(in crate::upstream) type StoreAnswer = Result<(StoredLogin, SecretLifetime), StoreError>;
+pub(in crate::upstream) type StoreAnswer = Result<(StoredLogin, SecretLifetime), SecretStoreError>;
 
 #[derive(Debug)]
 struct CacheEntry {
@@ -88,7 +88,9 @@ impl SecretCache {
 
         // Ask the secret store, and cache its answer even if that is an error.
         let answer = tokio::time::timeout(RESPONSE_WAIT_MAX, read).await.unwrap_or_else(|_| {
-            Err(StoreError::Unavailable(format!("did not answer within {RESPONSE_WAIT_MAX:?}")))
+            Err(SecretStoreError::Unavailable(format!(
+                "did not answer within {RESPONSE_WAIT_MAX:?}"
+            )))
         });
         let entry = Self::entry_for_answer(name, answer, asked_at, slot.take());
         slot.insert(entry).login.clone()
@@ -118,7 +120,7 @@ impl SecretCache {
                 (Ok(login), None)
             }
             // The cached copy survives an outage of the store, but not a refusal.
-            (Err(StoreError::Unavailable(reason)), Some(cached)) => {
+            (Err(SecretStoreError::Unavailable(reason)), Some(cached)) => {
                 tracing::warn!(
                     secret = name,
                     reason,
@@ -126,7 +128,7 @@ impl SecretCache {
                 );
                 (cached.login, cached.expires_at)
             }
-            (Err(StoreError::Unavailable(reason) | StoreError::Refused(reason)), _) => {
+            (Err(SecretStoreError::Unavailable(reason) | SecretStoreError::Refused(reason)), _) => {
                 (Err(reason), None)
             }
         };

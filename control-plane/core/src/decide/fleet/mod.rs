@@ -81,8 +81,6 @@ pub(super) fn decide(
         // the log has. These commands record that, or report records that differ from the lake's.
         FleetCommand::PassEpoch { node_version, node_config } => require_node_caller(state, actor)
             .map(|_| advance_epoch_past(state, at, *node_version, node_config.as_deref())),
-        FleetCommand::ReportCryptoModules { modules } => require_system_caller(actor)
-            .map(|()| vec![Event::CryptoModulesChanged { modules: modules.clone() }]),
         FleetCommand::GoOnFromCopy => declare_restore(state, actor),
         FleetCommand::NoteNodeAhead { node, node_version, is_declared } => {
             require_system_caller(actor)?;
@@ -99,13 +97,21 @@ pub(super) fn decide(
             operations::kill_session(state, actor, target, reason)
         }
         FleetCommand::DrainEdge { name, deadline, reason } => {
-            check_admin()?;
-            operations::drain_edge(state, at, name, *deadline, reason)
+            check_admin().and_then(|()| operations::drain_edge(state, at, name, *deadline, reason))
         }
         FleetCommand::ResumeEdge { name } => {
             check_admin().and_then(|()| operations::resume_edge(state, name))
         }
+        FleetCommand::ReportCryptoModules { modules } => report_crypto_modules(actor, modules),
     }
+}
+
+fn report_crypto_modules(
+    actor: &ActorName,
+    modules: &std::collections::BTreeSet<String>,
+) -> Result<Vec<Event>, Refusal> {
+    require_system_caller(actor)?;
+    Ok(vec![Event::CryptoModulesChanged { modules: modules.clone() }])
 }
 
 fn declare_restore(state: &ControlState, actor: &ActorName) -> Result<Vec<Event>, Refusal> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reqwest::StatusCode;
 use writ_model::credential::VaultRef;
-use writ_node::secrets::store::StoreError;
+use writ_node::secrets::store::SecretStoreError;
 use writ_node::secrets::vault::VaultServer;
 pub use writ_node::secrets::vault::{VaultAddressError, VaultConfig};
 
@@ -32,10 +32,10 @@ impl VaultClient {
     ) -> Result<StoredLogin, String> {
         let read = async {
             self.request_secret(reference).await.map_err(|error| match error {
-                StoreError::Unavailable(why) => {
-                    StoreError::Unavailable(format!("{why}; check vault_address and the network"))
-                }
-                refused @ StoreError::Refused(_) => refused,
+                SecretStoreError::Unavailable(why) => SecretStoreError::Unavailable(format!(
+                    "{why}; check vault_address and the network"
+                )),
+                refused @ SecretStoreError::Refused(_) => refused,
             })
         };
         self.cache.get_or_fetch(&reference.to_string(), again, read).await
@@ -57,7 +57,7 @@ fn login_from_response(
     check_response_status(status)?;
     let data = &answer["data"];
     if !data.is_object() {
-        return Err(StoreError::Unavailable(
+        return Err(SecretStoreError::Unavailable(
             "did not return a KV version 2 secret or a static role".into(),
         ));
     }
@@ -80,7 +80,7 @@ fn login_from_response(
 }
 
 /// Converts each HTTP status from Vault except OK into an error for the operator.
-fn check_response_status(status: StatusCode) -> Result<(), StoreError> {
+fn check_response_status(status: StatusCode) -> Result<(), SecretStoreError> {
     let reason = match status {
         StatusCode::OK => return Ok(()),
         StatusCode::FORBIDDEN => {
@@ -93,17 +93,17 @@ fn check_response_status(status: StatusCode) -> Result<(), StoreError> {
             "returned a redirection, which is not followed; set vault_address to the active node"
         }
         // Vault is sealed, in standby or overloaded.
-        status => return Err(StoreError::Unavailable(format!("returned {status}"))),
+        status => return Err(SecretStoreError::Unavailable(format!("returned {status}"))),
     };
-    Err(StoreError::Refused(reason.into()))
+    Err(SecretStoreError::Refused(reason.into()))
 }
 
 /// Returns the password from the field of a secret that `reference` names.
 fn password_from_fields<'a>(
     reference: &VaultRef,
     fields: &'a serde_json::Value,
-) -> Result<&'a str, StoreError> {
-    let refused = |reason: String| Err(StoreError::Refused(reason));
+) -> Result<&'a str, SecretStoreError> {
+    let refused = |reason: String| Err(SecretStoreError::Refused(reason));
     match fields[reference.field()].as_str() {
         Some(password) if !password.is_empty() => Ok(password),
         _ if fields.is_null() => refused("has no such secret, or its version was deleted".into()),
