@@ -160,6 +160,12 @@ impl DetailCollector<'_> {
                     self.add_detail(&row.event_seq.to_string(), row.time, &row.actor, describe);
                 }
             }
+            "crypto_modules" => {
+                for row in &tables.crypto_modules {
+                    let describe = || "Reported by the nodes".to_owned();
+                    self.add_detail(&row.modules, row.time, "system", describe);
+                }
+            }
             "refused_commands" => {
                 for row in &tables.refused_commands {
                     let item = format!("{} {}", row.actor, row.command);

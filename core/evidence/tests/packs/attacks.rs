@@ -334,6 +334,7 @@ fn lake_with_all_events() -> (Lake, writ_audit::SignedCheckpoint, writ_audit::Si
         ),
         ("classification_reset", json!({"database": "shop", "column": column})),
         ("database_removed", json!({"name": "shop"})),
+        ("crypto_modules_changed", json!({"modules": ["AWS-LC-FIPS 4.2.0 (FIPS mode)"]})),
         ("principal_groups_set", json!({"id": "user:dana", "groups": ["a", "b"]})),
         ("principal_disabled", json!({"id": "user:dana"})),
         ("principal_enabled", json!({"id": "user:dana"})),
