@@ -130,6 +130,7 @@ def test_commands_find_the_edge_and_the_lake_on_custom_ports(site):
     server.output("writ apply -f writ.yaml")
     ada.output("writ join", server.output("writ identities invite user:ada"))
     dana.output("writ join", server.output("writ identities invite user:dana"))
+    site.confirm_key("dana")
     shows(dana, "writ connect shop -- -c 'SELECT email FROM customers LIMIT 1'", "***@***.***")
 
     for machine in server, ada:

@@ -144,7 +144,7 @@ def test_an_installation_wraps_its_keys_and_outlasts_the_key_service(site, vault
 
 def leader_of(machines):
     status = json.loads(machines[0].output("writ --json cluster status"))
-    voters = [it["id"] for it in status["members"] if it["voter"]]
+    voters = [it["id"] for it in status["members"] if it["role"] == "voter"]
     assert len(voters) == len(machines) and status["leader"]
     return machines[status["leader"] - 1]
 
