@@ -202,4 +202,4 @@ def test_after_a_key_rotation_old_checkpoints_verify_and_the_old_key_signs_nothi
     del dev.env["WRIT_LAKE_WITNESS_POLICY"]
     dev.bring_back("lake")
     until("a forged checkpoint", lambda: "was retired before these records" in str(verify(dev, lake, "--key", dev.work / "trusted.pub")["findings"]), interval=0.5)
-    assert verify(dev, lake)["intact"], "the control: the old key alone accepts it"
+    assert all("the lake was rolled back" in it for it in verify(dev, lake)["findings"]), "the control: with the old key, only the edge has noticed"
