@@ -204,7 +204,7 @@ async fn legal_holds_that_the_other_lake_places_or_lifts_apply_after_a_promotion
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_emptied_bucket_stops_the_writer_and_goes_to_a_standby_only_by_promotion() {
+async fn slow_emptied_bucket_stops_the_writer_and_is_taken_again_only_by_promotion() {
     let place = Place::default();
     let mut edge = Source::new("edge-1");
     let east = Site::east(&place);
@@ -225,6 +225,8 @@ async fn slow_emptied_bucket_stops_the_writer_and_goes_to_a_standby_only_by_prom
     assert!(lake.wait_superseded().await.to_string().contains("emptied"));
     lake.abort().await;
     west.assert_standby_of("no lake").await;
+    east.assert_standby_of("no lake").await;
+    east.promote();
     east.open().await.close().await.expect("closed");
     place.assert_sealed(&east.files, 4);
 
