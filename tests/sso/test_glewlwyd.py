@@ -125,3 +125,14 @@ def test_an_unmapped_group_gives_no_access(dev, provider):
     assert principal(dev, "user:sam@example.com")["groups"] == []
     refused = machine.writ("connect", "shop", "--", "-c", "SELECT 1", check=False)
     assert refused.returncode != 0 and "there is no database `shop`" in refused.stderr, refused
+
+
+def test_a_deleted_user_gets_no_grace_period(dev, provider):
+    machine = log_in(dev, provider, "tom", "Engineering")
+    machine.expire_token()
+    machine.writ("whoami")
+
+    provider.call("DELETE", "user/tom", {})
+    machine.expire_token()
+    refused = machine.writ("whoami", check=False)
+    assert refused.returncode != 0 and "refused the login" in refused.stderr, refused

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jsonwebtoken::jwk::Jwk;
+use oauth2::http::StatusCode;
 use oauth2::{AsyncHttpClient, HttpRequest, HttpResponse};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -267,7 +268,17 @@ impl<'c> AsyncHttpClient<'c> for IssuerClient {
         Box::pin(async move {
             let request =
                 request.try_into().map_err(|error| self.unavailable_error(&error_chain(&error)))?;
-            Ok(self.send(request).await?.map(coerce_duration_fields))
+            let response = self.send(request).await?;
+
+            let status = response.status();
+            if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+                return Err(self.unavailable_error(&format!("it answered with {status}")));
+            }
+            // Some providers, such as Glewlwyd, refuse a grant without naming an error.
+            if status == StatusCode::BAD_REQUEST && response.body().is_empty() {
+                return Ok(response.map(|_| br#"{"error":"invalid_request"}"#.to_vec()));
+            }
+            Ok(response.map(coerce_duration_fields))
         })
     }
 }

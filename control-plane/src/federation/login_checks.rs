@@ -11,7 +11,7 @@ use writ_control_core::monitoring::alerts::AlertSource;
 use writ_control_core::{ActorName, Command, ControlState};
 use writ_model::config::PrincipalLookup;
 use writ_model::detection::{Finding, Severity};
-use writ_model::{DurationMs, ProviderName, Timestamp};
+use writ_model::{DurationMs, EdgeId, ProviderName, Timestamp};
 
 use super::oidc::OidcClient;
 use super::refresh::ProviderAnswer;
@@ -27,10 +27,12 @@ const CHECK_INTERVAL_MAX: DurationMs = DurationMs::from_seconds(5 * 60);
 const IDLE_LOGIN_RETENTION: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 /// The maximum number of concurrent checks at one provider.
 const CONCURRENT_CHECKS_MAX: usize = 16;
-/// The most unknown logins that one round revokes. Edges report them, and an edge may lie.
+/// The most unknown logins that one round revokes for each edge.
 const UNKNOWN_LOGINS_PER_ROUND_MAX: usize = 100;
-/// The most idle logins that one round forgets.
-const IDLE_LOGINS_PER_ROUND_MAX: usize = 10_000;
+/// The most unknown logins that one leader revokes for each edge. An edge may lie, and each revocation is an event.
+const UNKNOWN_LOGINS_PER_TERM_MAX: usize = 10_000;
+/// The most logins that one round forgets.
+const UNUSED_LOGINS_PER_ROUND_MAX: usize = 10_000;
 /// The time before the alert about a provider is repeated.
 const ALERT_INTERVAL: Duration = Duration::from_hours(1);
 /// The rule name of the alerts. No file can have this name.
@@ -87,10 +89,8 @@ impl LoginTiming {
 struct RoundPlan {
     /// The logins to ask about, by the name and the issuer of their provider.
     due: BTreeMap<(ProviderName, String), Vec<String>>,
-    /// The logins to forget.
-    idle: Vec<String>,
-    /// The logins that have sessions and are not in the table, as after a restore. They cannot be checked, so they end.
-    unknown: Vec<String>,
+    /// The logins to forget, because they are idle or revoked.
+    unused: Vec<String>,
 }
 
 impl RoundPlan {
@@ -109,20 +109,49 @@ impl RoundPlan {
             let is_in_use = with_sessions.contains(id)
                 || with_delegations.contains(id)
                 || timing.may_have_valid_token(login, now);
+            let is_idle = !is_in_use && now >= login.confirmed_at.plus(IDLE_LOGIN_RETENTION);
 
-            if !is_in_use && now >= login.confirmed_at.plus(IDLE_LOGIN_RETENTION) {
-                plan.idle.push(id.clone());
+            // A revoked login that stayed in the table would work again after its revocation is forgotten.
+            if is_idle || state.is_revoked(id) {
+                plan.unused.push(id.clone());
             } else if is_in_use && timing.is_due(login, now) && needs_checks(state, login) {
                 let provider = (login.provider.clone(), login.issuer.clone());
                 plan.due.entry(provider).or_default().push(id.clone());
             }
         }
-        plan.idle.truncate(IDLE_LOGINS_PER_ROUND_MAX);
-
-        let unknown =
-            with_sessions.iter().filter(|id| !logins.contains_key(*id) && !state.is_revoked(id));
-        plan.unknown = unknown.take(UNKNOWN_LOGINS_PER_ROUND_MAX).cloned().collect();
+        plan.unused.truncate(UNUSED_LOGINS_PER_ROUND_MAX);
         plan
+    }
+}
+
+/// Counts, for each edge, the logins that it has reported and that the table lacks, as after a restore.
+#[derive(Default)]
+struct UnknownLogins {
+    counts: HashMap<EdgeId, usize>,
+}
+
+impl UnknownLogins {
+    /// Returns the `reported` logins to end in this round, because nobody could check them.
+    fn select(
+        &mut self,
+        reported: &HashMap<EdgeId, BTreeSet<String>>,
+        is_known: impl Fn(&str) -> bool,
+    ) -> BTreeSet<String> {
+        let mut selected = BTreeSet::new();
+        for (edge, logins) in reported {
+            let count = self.counts.entry(edge.clone()).or_default();
+            let remaining = UNKNOWN_LOGINS_PER_TERM_MAX.saturating_sub(*count);
+            let unknown = logins.iter().filter(|id| is_login_id(id) && !is_known(id));
+
+            for id in unknown.take(remaining.min(UNKNOWN_LOGINS_PER_ROUND_MAX)) {
+                selected.insert(id.clone());
+                *count += 1;
+            }
+            if remaining > 0 && *count == UNKNOWN_LOGINS_PER_TERM_MAX {
+                tracing::error!(%edge, "an edge has reported too many unknown logins; it may be compromised");
+            }
+        }
+        selected
     }
 }
 
@@ -139,6 +168,7 @@ struct LoginChecker {
     fleet: Arc<FleetTracker>,
     leading_since: Instant,
     alerted_at: HashMap<ProviderName, Instant>,
+    unknown_logins: UnknownLogins,
 }
 
 /// Checks the logins that are in use, while this node is the leader.
@@ -150,6 +180,7 @@ pub(crate) async fn check_logins(service: Arc<FederationService>, fleet: Arc<Fle
             fleet: Arc::clone(&fleet),
             leading_since: Instant::now(),
             alerted_at: HashMap::new(),
+            unknown_logins: UnknownLogins::default(),
         };
 
         while service.leader.cluster_view().borrow().is_leader() {
@@ -167,16 +198,19 @@ impl LoginChecker {
 
         // A login is stored before it can have a session. The table is read after the reports, and with every
         // acknowledged write, so a new login never looks unknown.
-        let mut with_sessions = self.fleet.logins_with_sessions();
-        with_sessions.retain(|id| is_login_id(id));
+        let reported = self.fleet.logins_with_sessions();
         let confirmed = service.leader.raft().ensure_linearizable(ReadPolicy::ReadIndex).await;
         confirmed.map_err(|error| LoginError::Internal(error.to_string()))?;
         let logins = service.logins.all().await?;
 
-        let now = service.leader.now();
+        let state = service.leader.state();
+        let with_sessions = reported.values().flatten().cloned().collect();
         let plan =
-            RoundPlan::new(&service.leader.state(), service.timing, &logins, &with_sessions, now);
+            RoundPlan::new(&state, service.timing, &logins, &with_sessions, service.leader.now());
+        let is_known = |id: &str| logins.contains_key(id) || state.is_revoked(id);
+        let unknown = self.unknown_logins.select(&reported, is_known);
         drop(logins);
+        drop(state);
 
         let mut checks = Vec::new();
         for ((provider, issuer), ids) in &plan.due {
@@ -189,11 +223,11 @@ impl LoginChecker {
             }
         }
 
-        for id in plan.unknown {
+        for id in unknown {
             tracing::warn!(login = id, "ending the sessions of an unknown single sign-on login");
-            service.revoke_login(id, None).await?;
+            service.revoke_login(id).await?;
         }
-        service.logins.remove(plan.idle).await
+        service.logins.remove(plan.unused).await
     }
 
     /// Checks the logins `ids` of one provider. Returns a problem that has outlasted a brief outage.
@@ -294,12 +328,17 @@ mod tests {
     use writ_model::{AuthenticationFacts, Epoch, Principal, PrincipalId};
 
     use super::*;
+    use crate::federation::{ID_DIGITS, LOGIN_ID_PREFIX};
 
     const MINUTE: u64 = 60;
     const DAY: u64 = 24 * 60 * MINUTE;
 
     /// Returns the plan at `seconds` after Dana's login. `with_sessions` are the logins that edges report.
     fn plan_after(seconds: u64, with_sessions: &[&str]) -> RoundPlan {
+        plan_in_state(ControlState::default(), seconds, with_sessions)
+    }
+
+    fn plan_in_state(mut state: ControlState, seconds: u64, with_sessions: &[&str]) -> RoundPlan {
         let dana: PrincipalId = "user:dana".parse().expect("an id");
         let principal = Principal {
             id: dana.clone(),
@@ -310,7 +349,6 @@ mod tests {
             token_generation: 0,
             temporary: Vec::new(),
         };
-        let mut state = ControlState::default();
         state.principals.insert_mut(dana.clone(), principal);
 
         let start = Timestamp(0);
@@ -349,10 +387,35 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_login_is_forgotten_and_an_unknown_one_is_ended() {
+    fn an_idle_or_revoked_login_is_forgotten() {
         assert_eq!(plan_after(6 * DAY, &[]), RoundPlan::default());
-        assert_eq!(plan_after(7 * DAY, &[]).idle, ["dana"]);
-        assert!(plan_after(7 * DAY, &["dana"]).idle.is_empty());
-        assert_eq!(plan_after(0, &["dana", "lost"]).unknown, ["lost"]);
+        assert_eq!(plan_after(7 * DAY, &[]).unused, ["dana"]);
+        assert!(plan_after(7 * DAY, &["dana"]).unused.is_empty());
+
+        let mut state = ControlState::default();
+        let retention = serde_json::from_str(r#"{"deadline":0,"age":0}"#).expect("a retention");
+        state.credentials.tokens.revoked.insert_mut("dana".to_owned(), retention);
+        assert_eq!(plan_in_state(state, 0, &["dana"]).unused, ["dana"]);
+    }
+
+    #[test]
+    fn invented_logins_are_bounded_and_delay_no_other_edge() {
+        let login = |number: usize| format!("{LOGIN_ID_PREFIX}-{number:0ID_DIGITS$}");
+        let lost = login(999);
+        let reported = HashMap::from([
+            ("liar".parse().expect("a name"), (0..200).map(login).collect()),
+            ("honest".parse().expect("a name"), BTreeSet::from([lost.clone()])),
+        ]);
+
+        let mut unknown = UnknownLogins::default();
+        assert!(unknown.select(&reported, |_| true).is_empty());
+
+        let mut invented = 0;
+        for _ in 0..150 {
+            let mut selected = unknown.select(&reported, |_| false);
+            assert!(selected.remove(&lost));
+            invented += selected.len();
+        }
+        assert_eq!(invented, UNKNOWN_LOGINS_PER_TERM_MAX);
     }
 }

@@ -24,13 +24,14 @@ use writ_model::Timestamp;
 use super::LoginError;
 use super::issuers::{IssuerClient, IssuerMetadata};
 
-/// The errors with which a provider says that it no longer accepts a login (RFC 6749, and OpenID Connect Core 3.1.2.6).
-const ERRORS_ABOUT_THE_USER: &[&str] = &[
-    "invalid_grant",
-    "access_denied",
-    "interaction_required",
-    "login_required",
-    "consent_required",
+/// The errors that concern Writ's client or the provider itself (RFC 6749). Providers use many others to refuse a user.
+const ERRORS_ABOUT_EVERY_USER: &[&str] = &[
+    "invalid_client",
+    "unauthorized_client",
+    "unsupported_grant_type",
+    "server_error",
+    "temporarily_unavailable",
+    "slow_down",
 ];
 
 /// The field that OpenID Connect adds to an OAuth token response.
@@ -222,10 +223,9 @@ impl OidcClient {
     pub(crate) async fn refresh(&self, token: &RefreshToken) -> Result<ProviderTokens, LoginError> {
         let response = self.oauth.exchange_refresh_token(token).request_async(&*self.issuer).await;
         response.map_err(|error| match error {
-            // Only some errors are about this user. A rate limit or a wrong client secret must
-            // not end everyone's sessions.
+            // A wrong client secret must not end everyone's sessions.
             RequestTokenError::ServerResponse(rejection)
-                if !ERRORS_ABOUT_THE_USER.contains(&rejection.error().as_ref()) =>
+                if ERRORS_ABOUT_EVERY_USER.contains(&rejection.error().as_ref()) =>
             {
                 self.issuer.unavailable_error(&rejection.to_string())
             }

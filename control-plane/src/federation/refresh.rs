@@ -8,7 +8,7 @@ use oauth2::{RefreshToken, TokenResponse};
 use serde::{Deserialize, Serialize};
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::claims::Claims;
-use writ_model::{Actor, AuthenticationFacts, DurationMs, ProviderName, Timestamp};
+use writ_model::{Actor, AuthenticationFacts, DurationMs, ProviderName};
 
 use super::oidc::{OidcClient, ProviderTokens};
 use super::stored_logins::StoredLogin;
@@ -156,25 +156,19 @@ impl FederationService {
 
     /// Revokes all tokens of a login, and ends its sessions.
     pub(crate) async fn log_out(&self, refresh_token: &str) -> Result<(), LoginError> {
-        let login = self.open_grant(refresh_token)?.login;
-        let usable_until = self.logins.find(&login)?.map(|stored| stored.expires_at);
-        self.revoke_login(login, usable_until).await
+        self.revoke_login(self.open_grant(refresh_token)?.login).await
     }
 
-    /// Revokes a login and forgets it. The revocation is kept for a day, or else until `usable_until`.
-    pub(super) async fn revoke_login(
-        &self,
-        login: String,
-        usable_until: Option<Timestamp>,
-    ) -> Result<(), LoginError> {
-        self.submit(FederationCommand::EndLogin { login: login.clone(), usable_until }).await?;
+    /// Revokes a login and forgets it. If only the first step succeeds, the next round of checks makes the second.
+    pub(super) async fn revoke_login(&self, login: String) -> Result<(), LoginError> {
+        self.submit(FederationCommand::EndLogin { login: login.clone() }).await?;
         self.logins.remove(vec![login]).await
     }
 
     /// Ends `login` with its sessions, and records `reason`. Returns the error for its client.
     pub(super) async fn end_login(&self, login: &StoredLogin, reason: &str) -> LoginError {
         self.record_refused_login(&login.label(), reason).await;
-        match self.revoke_login(login.id.clone(), None).await {
+        match self.revoke_login(login.id.clone()).await {
             Ok(()) => LoginError::Refused(reason.to_owned()),
             Err(error) => error,
         }

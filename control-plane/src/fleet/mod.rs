@@ -7,7 +7,7 @@ pub(crate) mod query_relay;
 pub(crate) mod revocations;
 pub(crate) mod subscription;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -257,11 +257,15 @@ impl FleetTracker {
         found.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the single sign-on logins that have a session on a connected edge.
-    pub(crate) fn logins_with_sessions(&self) -> std::collections::BTreeSet<String> {
-        let all = self.reports.lock();
-        let processes = all.values().flat_map(|node| node.connections.values().flatten());
-        processes.flat_map(|report| report.heartbeat.logins.iter().cloned()).collect()
+    /// Returns the single sign-on logins that have a session on each connected edge.
+    pub(crate) fn logins_with_sessions(&self) -> HashMap<EdgeId, BTreeSet<String>> {
+        let mut by_edge = HashMap::new();
+        for (edge, reports) in self.reports.lock().iter() {
+            let processes = reports.connections.values().flatten();
+            let logins = processes.flat_map(|report| report.heartbeat.logins.iter().cloned());
+            by_edge.insert(edge.clone(), logins.collect());
+        }
+        by_edge
     }
 
     /// Returns the `host:port` of each connected edge of `environment` that accepts new sessions.

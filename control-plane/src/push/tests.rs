@@ -333,10 +333,7 @@ impl World {
         self.run(ActorName::Node("edge-1".parse().expect("id")), report.into());
 
         for number in numbers {
-            let end = FederationCommand::EndLogin {
-                login: format!("login-{number}"),
-                usable_until: None,
-            };
+            let end = FederationCommand::EndLogin { login: format!("login-{number}") };
             self.run(ActorName::System, end.into());
         }
     }

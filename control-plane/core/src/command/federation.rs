@@ -1,7 +1,7 @@
 //! The commands for trusted issuers, federated logins and SCIM.
 
 use serde_json::Value;
-use writ_model::{PrincipalId, ProviderName, Timestamp, WorkloadName};
+use writ_model::{PrincipalId, ProviderName, WorkloadName};
 
 use crate::types::federation::claims::Claims;
 use crate::types::federation::scim::schema::ResourceKind;
@@ -28,9 +28,8 @@ pub enum FederationCommand {
     /// Applies a SCIM request. The token in the request authorizes it.
     #[serde(skip)]
     Provision { request: ScimCommand },
-    /// Revokes all tokens of one login, and ends its sessions. `usable_until` is the expiry of its
-    /// refresh token, if the provider would still accept that token.
-    EndLogin { login: String, usable_until: Option<Timestamp> },
+    /// Revokes all tokens of one login, and ends its sessions.
+    EndLogin { login: String },
 }
 
 /// A write to one resource. The values are request bodies.

@@ -251,16 +251,10 @@ pub(super) fn log_in_workload(
     }])
 }
 
-pub(super) fn end_login(
-    state: &ControlState,
-    at: Timestamp,
-    login: &str,
-    usable_until: Option<Timestamp>,
-) -> Vec<Event> {
+pub(super) fn end_login(state: &ControlState, at: Timestamp, login: &str) -> Vec<Event> {
     let id = login.to_owned();
     if state.credentials.tokens.revoked.contains_key(&id) {
         return Vec::new();
     }
-    let expires_at = at.plus(LOGIN_REVOCATION_RETENTION).max(usable_until.unwrap_or_default());
-    vec![Event::TokenRevoked { id, expires_at }]
+    vec![Event::TokenRevoked { id, expires_at: at.plus(LOGIN_REVOCATION_RETENTION) }]
 }

@@ -47,9 +47,9 @@ pub(super) fn decide(
             require_system_caller(actor)?;
             scim::decide(state, at, request)
         }
-        FederationCommand::EndLogin { login, usable_until } => {
+        FederationCommand::EndLogin { login } => {
             require_system_caller(actor)?;
-            Ok(login::end_login(state, at, login, *usable_until))
+            Ok(login::end_login(state, at, login))
         }
     }
 }
