@@ -180,7 +180,7 @@ pub(super) fn check_clock_skew(
     if status.clock_set_back_ms > 0 {
         let step = format_duration(status.clock_set_back_ms);
         let when = format_ago(status.clock_set_back_at_micros, status.now_micros);
-        summary = format!("{summary}, which was set back by {step} {when}");
+        summary = format!("{summary}, which was set back by {step} ({when})");
     }
     report.pass_if_no_findings(CHECK, summary);
 }

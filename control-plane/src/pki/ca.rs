@@ -27,11 +27,11 @@ pub const LAKE_CERTIFICATE_LIFETIME: DurationMs = DurationMs::from_seconds(7 * 2
 pub const OWN_CERTIFICATE_LIFETIME: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// Lifetime of the CA certificate.
 pub const CA_CERTIFICATE_LIFETIME: DurationMs = DurationMs::from_seconds(10 * 365 * 24 * 60 * 60);
-/// Certificates are backdated by this much, to tolerate clocks that are behind.
-const BACKDATE_MICROS: i64 = 5 * 60 * 1_000_000;
-/// The control plane's own certificates are backdated further. A node whose clock is hours off must
-/// still connect to its peers to detect the skew.
-const OWN_CERTIFICATE_BACKDATE_MICROS: i64 = 12 * 60 * 60 * 1_000_000;
+/// Certificates are backdated by this much. A node whose clock is hours off must still connect to its peers to detect
+/// the skew, and a certificate that it issued must work after the correction.
+const BACKDATE_MICROS: i64 = 12 * 60 * 60 * 1_000_000;
+/// The start of every CA certificate's validity, 2020-01-01. Nothing renews one that was issued by a clock that was ahead.
+const CA_VALID_FROM: Timestamp = Timestamp(1_577_836_800_000_000);
 /// Maximum size of a certificate signing request, in bytes.
 const CSR_BYTES_MAX: usize = 64 * 1024;
 /// The number of rotations after which a client's copy of the CA certificate stops working. Each one
@@ -161,7 +161,7 @@ fn ca_certificate_params(cluster: &str, now: Timestamp) -> Result<CertificatePar
     params.distinguished_name.push(DnType::CommonName, format!("Writ {cluster}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.not_before = to_datetime(Timestamp(now.0 - OWN_CERTIFICATE_BACKDATE_MICROS))?;
+    params.not_before = to_datetime(CA_VALID_FROM.min(now))?;
     params.not_after = to_datetime(now.plus(CA_CERTIFICATE_LIFETIME))?;
     Ok(params)
 }
@@ -280,8 +280,7 @@ impl CertificateAuthority {
         now: Timestamp,
     ) -> Result<OwnCertificate, CaError> {
         let key = KeyPair::generate().map_err(authority_error)?;
-        let mut params = self.leaf_params(subject, host_names, now)?;
-        params.not_before = to_datetime(Timestamp(now.0 - OWN_CERTIFICATE_BACKDATE_MICROS))?;
+        let params = self.leaf_params(subject, host_names, now)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(authority_error)?;
         let certificate_pem = self.chain_pem(&certificate);
         let chain = CertificateDer::pem_slice_iter(certificate_pem.as_bytes());
@@ -328,6 +327,8 @@ mod tests {
         assert_eq!(CertificateSubject::from_certificate(&der), Some(subject));
         let (_, parsed) = X509Certificate::from_der(&der).expect("x509");
         assert!(!parsed.is_ca());
+        let hours_earlier = NOW.seconds() - 11 * 60 * 60;
+        assert!(parsed.validity().not_before.timestamp() < hours_earlier, "the clock may be ahead");
         let names = parsed.subject_alternative_name().expect("names").expect("names");
         assert_eq!(names.value.general_names.len(), 2, "{names:?}");
     }

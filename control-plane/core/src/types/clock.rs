@@ -67,7 +67,7 @@ impl LogClock {
     fn record_long_pause(&mut self, end: Timestamp) {
         let start = self.at.max(self.may_return_to);
         let is_first_event = start == Timestamp::default();
-        if is_first_event || end.since(start).0 + STEP_BACK_TOLERANCE.0 <= SMALL_STEP_MAX.0 {
+        if is_first_event || !is_long_pause(&(start..end)) {
             return;
         }
 
@@ -108,10 +108,23 @@ impl LogClock {
             return Some(Timestamp(i64::MIN));
         }
 
-        let end_of_jump =
-            |pause: &Range<Timestamp>| pause.start.plus(step).minus(STEP_BACK_TOLERANCE);
-        let index = self.long_pauses.iter().rposition(|pause| end_of_jump(pause) <= pause.end)?;
-        self.long_pauses.drain(index..).next().as_ref().map(end_of_jump)
+        // Several jumps can add up to one step, and several steps can correct one jump.
+        let mut unexplained = step.0.saturating_sub(STEP_BACK_TOLERANCE.0);
+        for (index, pause) in self.long_pauses.iter().enumerate().rev() {
+            let length = pause.end.since(pause.start).0;
+            if length < unexplained {
+                unexplained -= length;
+                continue;
+            }
+
+            let corrected = DurationMs(unexplained);
+            let rest = pause.start..pause.end.minus(corrected);
+            let wrong_since = pause.start.plus(corrected);
+            self.long_pauses.truncate(index);
+            self.long_pauses.extend(is_long_pause(&rest).then_some(rest));
+            return Some(wrong_since);
+        }
+        None
     }
 
     /// Returns the retention of something that matters until `deadline`.
@@ -124,4 +137,9 @@ impl LogClock {
     pub(crate) fn must_keep(&self, retention: Retention) -> bool {
         self.at < retention.deadline || self.age < retention.age
     }
+}
+
+/// Returns true if `pause` could be a jump that only a large step corrects.
+fn is_long_pause(pause: &Range<Timestamp>) -> bool {
+    pause.end.since(pause.start).0.saturating_add(STEP_BACK_TOLERANCE.0) > SMALL_STEP_MAX.0
 }

@@ -89,3 +89,30 @@ fn a_clock_that_is_behind_for_a_moment_ends_no_login_key() {
     let keys = |user| world.state.valid_login_keys(&id(user), world.now).len();
     assert_eq!((keys("user:ben"), keys("user:dana")), (1, 2));
 }
+
+#[test]
+fn an_error_is_corrected_whatever_the_number_of_its_jumps_and_steps() {
+    for (jumps, steps) in [(&[20, 30][..], &[50][..]), (&[50], &[20, 30]), (&[10, 40], &[45, 5])] {
+        let mut world = World::new();
+        world.invite("user:admin", "user:ben", 1);
+        world.redeem("user:ben", 1).expect("redeemed");
+
+        for days in jumps {
+            world.advance_ms(days * DAY_MS);
+            world.log_anything();
+        }
+        world.invite("user:admin", "user:dana", 2);
+        world.redeem("user:dana", 2).expect("redeemed");
+        for days in steps {
+            world.set_clock_back_ms(days * DAY_MS);
+        }
+
+        for user in ["user:ben", "user:dana"] {
+            let keys_after = |days: u64| {
+                let at = world.now.plus(DurationMs(days * DAY_MS));
+                world.state.valid_login_keys(&id(user), at).len()
+            };
+            assert_eq!((keys_after(89), keys_after(90)), (1, 0), "{user}: {jumps:?}, {steps:?}");
+        }
+    }
+}
