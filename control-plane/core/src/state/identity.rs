@@ -95,7 +95,7 @@ impl ControlState {
         (own.into_iter().chain(others).map(|it| &it.id).collect(), has_default)
     }
 
-    fn active_credential_holdings(
+    pub(crate) fn active_credential_holdings(
         &self,
         id: &PrincipalId,
         at: Timestamp,
@@ -185,12 +185,14 @@ impl ControlState {
         b: &PrincipalId,
         at: Timestamp,
     ) -> bool {
-        if self.may_act_through_bootstrap(a, b, at) || self.may_act_through_bootstrap(b, a, at) {
-            return true;
-        }
+        let may_be_same = |a, b| {
+            self.are_likely_same_user(a, b)
+                || self.may_act_through_bootstrap(a, b, at)
+                || self.may_act_through_bootstrap(b, a, at)
+        };
 
         let [a, b] = [a, b].map(|it| self.transitive_holders(it, at));
-        a.iter().any(|a| b.iter().any(|b| self.are_likely_same_user(a, b)))
+        a.iter().any(|a| b.iter().any(|b| may_be_same(a, b)))
     }
 
     /// Returns true if `admin` could have the login key of `user`, because the bootstrap account invited that user.

@@ -31,7 +31,7 @@ impl ControlState {
         alert: &Alert,
     ) -> Result<(), Refusal> {
         let id = require_group_member(self, actor, &[GROUP_ADMINS, GROUP_AUDITORS])?;
-        let refused = |why: &str| Err(Refusal::NotAReviewer(id.to_string(), why.to_owned()));
+        let refused = |why: &str| Err(Refusal::NotPermitted(id.to_string(), why.to_owned()));
         let is_same = |other: &PrincipalId| self.may_be_one_person(id, other, at);
         if !self.is_individual_human(id) {
             return refused("only a person can close an alert; log in under your own name");

@@ -37,7 +37,7 @@ impl ControlState {
         let mut groups = vec![self.log.reviews.settings.reviewer_of(group), GROUP_ADMINS];
         groups.dedup();
         let reviewer = require_group_member(self, actor, &groups)?;
-        let refused = |why: String| Err(Refusal::NotAReviewer(reviewer.to_string(), why));
+        let refused = |why: String| Err(Refusal::NotPermitted(reviewer.to_string(), why));
         if !self.is_individual_human(reviewer) {
             return refused(
                 "only a person can review access; log in under your own name".to_owned(),

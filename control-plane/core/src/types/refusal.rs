@@ -31,9 +31,9 @@ pub enum Refusal {
     /// C4: this person may not vote on this request.
     #[error("{0} may not vote on this request: {1}")]
     NotAnApprover(String, &'static str),
-    /// This person may not close this alert, decide on this membership or confirm this login key.
+    /// This person may not do this, for a reason other than their groups. The second value is that reason.
     #[error("{0} may not do this: {1}")]
-    NotAReviewer(String, String),
+    NotPermitted(String, String),
     /// Somebody other than this person tried to confirm a request.
     #[error("only {0} may confirm this request, because the agent acts for them")]
     NotTheConfirmer(String),
@@ -143,7 +143,7 @@ impl Refusal {
         match self {
             Self::Forbidden { .. }
             | Self::NotAnApprover(..)
-            | Self::NotAReviewer(..)
+            | Self::NotPermitted(..)
             | Self::NotTheConfirmer(_)
             | Self::JoinToken(_)
             | Self::Invitation(_)

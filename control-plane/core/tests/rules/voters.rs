@@ -108,6 +108,44 @@ fn an_inviter_and_the_users_with_her_unconfirmed_keys_count_as_one_person() {
     }
 }
 
+#[test]
+fn the_bootstrap_account_and_an_administrator_count_as_one_inviter() {
+    let mut world = World::new();
+    world.ok(
+        person("user:admin"),
+        identity::IdentityCommand::AddPrincipal { principal: principal(ADA, &["admins"], None) }
+            .into(),
+    );
+    world.invite(ADA, "user:dana", 1);
+    world.redeem("user:dana", 1).expect("a new user");
+    let asked = world.request("apr-1", request("user:dana", &[]));
+    world.clone().ok(person("user:ben"), vote(&asked, true));
+
+    world.invite("user:admin", "user:ben", 2);
+    world.redeem("user:ben", 2).expect("a new key");
+    world.refused(person("user:ben"), vote(&asked, true));
+}
+
+#[test]
+fn an_inviter_holds_what_the_invited_account_issues_until_its_key_is_confirmed() {
+    const DANA: &str = "user:dana";
+    let mut world = World::with_one_administrator();
+    world.ok(person(ADA), set_groups(ADA, &["admins", "dba"]));
+    world.ok(person(ADA), set_groups(DANA, &["admins"]));
+    world.invite(ADA, DANA, 1);
+    world.redeem(DANA, 1).expect("a new user");
+    world.ok(person(DANA), set_password("service:batch", 1, b"sealed"));
+    let mut world = world.with_bob_logged_in();
+
+    let mut control = world.clone();
+    control.ok(person(BOB), confirm_key(DANA, 1));
+    try_approve(&mut control, ADA).expect("control: only Dana has the key");
+
+    world.ok(person(DANA), identity::IdentityCommand::EndTokens { id: id(DANA) }.into());
+    world.advance_ms(5 * ASSUMED_SESSION_LIFETIME.0);
+    assert!(matches!(try_approve(&mut world, ADA), Err(Refusal::NotAnApprover(..))));
+}
+
 /// A named change that invalidates a vote, even if the voter's rights are restored afterwards.
 type Way = (&'static str, fn(&mut World));
 

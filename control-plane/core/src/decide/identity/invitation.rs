@@ -138,8 +138,8 @@ pub(super) fn use_login_key(
     let key = keys.find(|key| key.invitation == invitation).ok_or_else(no_key)?;
 
     if key.used_proofs.iter().any(|(used, _)| *used == proof) {
-        let required = "the holders of an unused login proof; log in again".to_owned();
-        return Err(Refusal::Forbidden { actor: actor.to_string(), required });
+        let reason = "this login proof has already been used; log in again".to_owned();
+        return Err(Refusal::NotPermitted(actor.to_string(), reason));
     }
 
     // No proof may be forgotten while it is still valid.

@@ -105,7 +105,7 @@ fn check_confirmer(
         let names = admins.iter().map(ToString::to_string).collect();
         format!("ask one of these: {}", format_truncated_name_list(names, LISTED_ADMINS_MAX))
     };
-    Err(Refusal::NotAReviewer(
+    Err(Refusal::NotPermitted(
         actor.to_string(),
         format!(
             "the key of {owner} must be confirmed by an administrator who is not its inviter, and whose own keys are confirmed; {next_step}"

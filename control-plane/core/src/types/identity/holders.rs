@@ -8,7 +8,6 @@ use writ_model::{DurationMs, PrincipalId, Timestamp, WorkloadName};
 
 use super::invitation::invitation_name;
 use crate::persistent_map::{PersistentMap, PersistentMapExt};
-use crate::types::actor::ActorName;
 use crate::types::hash::EventHash;
 
 /// How long a session is assumed to outlive the credential that opened it. The log does not record when sessions close.
@@ -31,6 +30,16 @@ pub(crate) struct Holding {
     pub(crate) holder: PrincipalId,
     /// The time from which the credential no longer works, if that is known.
     pub(crate) expires_at: Option<Timestamp>,
+    /// The invitation with whose key the holder could have created the credential. Confirming that key ends the holding.
+    pub(crate) through_key: Option<EventHash>,
+}
+
+/// Somebody who may have been acting as the principal that issues a credential.
+#[derive(Debug, Clone)]
+pub(crate) struct PossibleIssuer {
+    pub(crate) person: PrincipalId,
+    /// The invitation whose key lets `person` do that.
+    pub(crate) through_key: Option<EventHash>,
 }
 
 /// The record.
@@ -56,23 +65,32 @@ impl CredentialHolders {
             .map(|it| &it.holder)
     }
 
+    /// Records that each of `issuers` has seen `credential`.
     pub(crate) fn add(
         &mut self,
         owner: &impl ToString,
-        by: &ActorName,
-        credential: Credential,
+        issuers: &[PossibleIssuer],
+        credential: &Credential,
         expires_at: Option<Timestamp>,
     ) {
-        let ActorName::Principal(holder) = by else { return };
-        self.by_owner.update(&owner.to_string(), |all| {
-            match all.iter_mut().find(|it| it.credential == credential && it.holder == *holder) {
-                Some(known) => {
-                    known.expires_at =
-                        expires_at.map(|new| new.max(known.expires_at.unwrap_or(new)))
+        for PossibleIssuer { person, through_key } in issuers.iter().cloned() {
+            let new =
+                Holding { credential: credential.clone(), holder: person, expires_at, through_key };
+            self.by_owner.update(&owner.to_string(), |all| {
+                match all.iter_mut().find(|it| it.differs_only_in_expiry(&new)) {
+                    Some(known) => {
+                        known.expires_at =
+                            expires_at.map(|new| new.max(known.expires_at.unwrap_or(new)))
+                    }
+                    None => all.push(new),
                 }
-                None => all.push(Holding { credential, holder: holder.clone(), expires_at }),
-            }
-        });
+            });
+        }
+    }
+
+    /// Forgets what the other holders of `invitation` could have done with its key, because only its owner has that key.
+    pub(crate) fn confirm_key(&mut self, invitation: EventHash) {
+        self.by_owner.update_all(|all| all.retain(|it| it.unconfirmed_key() != Some(invitation)));
     }
 
     pub(crate) fn set_end_time(
@@ -111,8 +129,32 @@ impl CredentialHolders {
 }
 
 impl Holding {
+    /// Returns the invitation whose confirmation would end this holding.
+    pub(crate) fn unconfirmed_key(&self) -> Option<EventHash> {
+        match self.credential {
+            Credential::LoginKey(invitation) => Some(invitation),
+            Credential::Token
+            | Credential::Password(_)
+            | Credential::WorkloadRule(_)
+            | Credential::ScimToken => self.through_key,
+        }
+    }
+
+    fn differs_only_in_expiry(&self, other: &Self) -> bool {
+        self.credential == other.credential
+            && self.holder == other.holder
+            && self.through_key == other.through_key
+    }
+
     pub(crate) fn describe(&self, owner: &str) -> String {
-        let holder = &self.holder;
+        let holder = match &self.through_key {
+            Some(hash) => format!(
+                "somebody with the unconfirmed key of {}'s invitation {}",
+                self.holder,
+                invitation_name(hash)
+            ),
+            None => self.holder.to_string(),
+        };
         match &self.credential {
             Credential::Token => format!("{holder} issued a token of {owner}"),
             Credential::Password(number) => format!("{holder} set password {number} of {owner}"),

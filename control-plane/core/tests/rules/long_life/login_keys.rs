@@ -25,7 +25,7 @@ fn a_proof_works_once_however_many_follow_it() {
     let accepted =
         (0..100).filter(|proof| world.try_run(person("user:dana"), log_in(*proof)).is_ok());
     assert_eq!(accepted.count(), 32);
-    assert!(matches!(world.refused(person("user:dana"), log_in(0)), Refusal::Forbidden { .. }));
+    assert!(matches!(world.refused(person("user:dana"), log_in(0)), Refusal::NotPermitted(..)));
 
     world.advance_ms(122_000);
     world.ok(person("user:dana"), log_in(100));

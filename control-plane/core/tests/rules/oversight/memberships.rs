@@ -90,7 +90,7 @@ fn nobody_reviews_their_own_membership_or_that_of_their_agent() {
         ("service:batch", ("user:ben", "dba")),
     ] {
         let refusal = world.refused(person(reviewer), decision(&world, who, group, true, false));
-        assert!(matches!(refusal, Refusal::NotAReviewer(..)), "{reviewer}: {refusal}");
+        assert!(matches!(refusal, Refusal::NotPermitted(..)), "{reviewer}: {refusal}");
     }
     let refusal = world.refused(person("user:dana"), decision(&world, ADA, "admins", true, false));
     assert!(matches!(refusal, Refusal::Forbidden { .. }), "{refusal}");

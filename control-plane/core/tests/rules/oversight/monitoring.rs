@@ -96,7 +96,7 @@ fn an_alert_is_closed_once_with_a_reason_by_a_reader_whom_it_is_not_about() {
     world.ok(ActorName::System, report(vec![finding("a", &["user:admin"])], 20));
     for who in ["user:dana", "user:admin", "user:ben", "service:batch", "agent:copilot"] {
         let refusal = world.refused(person(who), close(1, "fine"));
-        assert!(matches!(refusal, Refusal::NotAReviewer(..) | Refusal::Forbidden { .. }), "{who}");
+        assert!(matches!(refusal, Refusal::NotPermitted(..) | Refusal::Forbidden { .. }), "{who}");
     }
     assert!(matches!(world.refused(person(AUDITOR), close(1, " ")), Refusal::Invalid(_)));
     assert_eq!(kinds(&world.ok(person(AUDITOR), close(1, "fine"))), ["alert_closed"]);
