@@ -1,14 +1,17 @@
 //! Key-based login. This machine's login key obtains a new token whenever the previous one has
 //! expired.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
 use writ_model::{PrincipalId, Timestamp};
 use writ_node::key_proof;
 use writ_node::key_proof::ProofPurpose;
 use writ_proto::v1;
 
 use crate::client;
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, Result, file_error};
 use crate::output::now_micros;
 use crate::settings::ClientSettings;
 
@@ -72,16 +75,23 @@ pub(crate) async fn redeem_invitation(
     invitation: &str,
     key: &LoginKey,
 ) -> Result<v1::LogInReply> {
+    let trusted_cas = digest_trusted_cas(settings)?;
+    let message = key_proof::invitation_message(invitation, &trusted_cas);
     let request = v1::UseInvitationRequest {
         invitation: writ_node::token_secret(invitation).to_owned(),
         public_key: key.pair.public_key().as_ref().to_vec(),
-        signature: key
-            .pair
-            .sign(key_proof::invitation_message(invitation).as_bytes())
-            .as_ref()
-            .to_vec(),
+        signature: key.pair.sign(message.as_bytes()).as_ref().to_vec(),
+        trusted_cas,
     };
     Ok(client::connect_anonymous(settings).await?.use_invitation(request).await?.into_inner())
+}
+
+/// Returns the SHA-256 of each certificate in the CA file.
+fn digest_trusted_cas(settings: &ClientSettings) -> Result<Vec<Vec<u8>>> {
+    let path = settings.ca_path()?;
+    let pem = std::fs::read(path).map_err(|error| file_error(path, error))?;
+    let certificates = CertificateDer::pem_slice_iter(&pem).flatten();
+    Ok(certificates.map(|der| digest(&SHA256, &der).as_ref().to_vec()).collect())
 }
 
 /// Logs in with `key`, and returns a new token.

@@ -60,18 +60,24 @@ pub fn sign(
 }
 
 /// Returns the message that a new login key signs when it redeems `invitation`.
+///
+/// `trusted_cas` has the SHA-256 of each CA that the client accepts for the control plane. A relay needs a CA of its own
+/// among them, and cannot remove that from the signed message (C7).
 #[must_use]
-pub fn invitation_message(invitation: &str) -> String {
-    format!("writ invitation {}", crate::token_secret(invitation))
+pub fn invitation_message(invitation: &str, trusted_cas: &[Vec<u8>]) -> String {
+    let cas: String =
+        trusted_cas.iter().map(|digest| format!(" {}", hex::encode(digest))).collect();
+    format!("writ invitation {}{cas}", crate::token_secret(invitation))
 }
 
-/// Returns true if the caller who redeems `invitation` has the private half of `public_key`.
+/// Returns true if the sender of `request` has the private half of its public key.
 #[must_use]
-pub fn has_signed_invitation(invitation: &str, public_key: &[u8], signature: &[u8]) -> bool {
+pub fn has_signed_invitation(request: &writ_proto::v1::UseInvitationRequest) -> bool {
     use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 
-    let message = invitation_message(invitation);
-    UnparsedPublicKey::new(&ED25519, public_key).verify(message.as_bytes(), signature).is_ok()
+    let message = invitation_message(&request.invitation, &request.trusted_cas);
+    let key = UnparsedPublicKey::new(&ED25519, &request.public_key);
+    key.verify(message.as_bytes(), &request.signature).is_ok()
 }
 
 /// Returns the signed part of a proof. Unlike the signature, it has only one valid encoding.

@@ -56,7 +56,8 @@ pub(crate) enum IdentitiesCommand {
     /// Confirm that an invited user, and not the inviter, has the login key
     ///
     /// Until then, the inviter and the user count as one person in approvals. Ask the user to read out the fingerprint
-    /// from `writ whoami` or the console, in person or in a call. Do not take it from the inviter.
+    /// from `writ whoami` or the console, in person or in a call. Do not take it from the inviter. If the user reads it in a
+    /// browser, also ask for the page's address, because the inviter's link can lead to an imitation.
     ///
     /// An administrator other than the inviter confirms the key. While there is none, use --local.
     Confirm {

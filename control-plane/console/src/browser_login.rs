@@ -143,6 +143,7 @@ async fn sign_in(
                 invitation: writ_node::token_secret(&invitation).to_owned(),
                 public_key: URL_SAFE_NO_PAD.decode(public_key).unwrap_or_default(),
                 signature: URL_SAFE_NO_PAD.decode(signature).unwrap_or_default(),
+                trusted_cas: Vec::new(),
             };
             let reply = client.use_invitation(request).await;
             (reply, INVALID_INVITATION)

@@ -90,8 +90,10 @@ impl CallLimits {
         self.check_principal_rate(kind, rate, id, acts_for, is_administrator, Instant::now())
     }
 
-    /// Counts a submitted command. The revocation of all of the caller's own tokens has a separate limit, which the
-    /// thief of a token cannot use up without losing that token.
+    /// Counts a submitted command, and fails if `caller` has submitted too many.
+    ///
+    /// The thief of a token must not be able to block its revocation. A command that revokes all of the caller's own tokens
+    /// is therefore not counted. It can succeed only once for each login, and logins have their own limits.
     pub(crate) fn count_command(
         &self,
         leader: &LeaderHandle,
@@ -102,8 +104,10 @@ impl CallLimits {
             &wire.command,
             Some(v1::command::Command::RevokeAllTokens(it)) if it.principal == caller.id().to_string()
         );
-        let kind = if revokes_own_tokens { "RevokeAllTokens" } else { "Submit" };
-        self.count_call(leader, caller, kind, RateLimit::Commands)
+        if revokes_own_tokens {
+            return Ok(());
+        }
+        self.count_call(leader, caller, "Submit", RateLimit::Commands)
     }
 
     /// Counts the values that a request gives for secrets. Fails, and records that, if `caller` has tried too many.

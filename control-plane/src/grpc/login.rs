@@ -77,16 +77,24 @@ impl AdminHandler {
         &self,
         request: v1::UseInvitationRequest,
     ) -> Result<v1::LogInReply, Status> {
-        let v1::UseInvitationRequest { invitation, public_key, signature } = request;
-        let (hash, Invitation { principal, .. }) = find_invitation(&self.leader, &invitation)?;
+        let (hash, Invitation { principal, .. }) =
+            find_invitation(&self.leader, &request.invitation)?;
 
         // C7: an inviter could otherwise register the invited user's own key, have it confirmed, and keep the token.
-        if !key_proof::has_signed_invitation(&invitation, &public_key, &signature) {
+        if !key_proof::has_signed_invitation(&request) {
             return Err(Status::invalid_argument("the login key has not signed the invitation"));
         }
 
-        let fingerprint = login_key_fingerprint(&public_key);
-        let key = TokenKey { id: LOGIN_KEY_ID.to_owned(), ed25519_public: public_key };
+        // An inviter could also edit the invitation so that it leads to her relay, which then sees every token.
+        let keys = self.keys.current_key_set();
+        if !request.trusted_cas.iter().all(|digest| keys.has_ca(digest)) {
+            return Err(Status::permission_denied(
+                "this machine trusts a CA that is not the cluster's, so somebody could intercept your logins; unset WRIT_CA and try again, and tell another administrator if that does not help",
+            ));
+        }
+
+        let fingerprint = login_key_fingerprint(&request.public_key);
+        let key = TokenKey { id: LOGIN_KEY_ID.to_owned(), ed25519_public: request.public_key };
         let by = ActorName::Principal(principal.clone());
         let command = Command::Identity(identity::IdentityCommand::UseInvitation { hash, key });
         self.leader.submit(by, command).await.map_err(|e| to_status(&e))?;

@@ -129,6 +129,11 @@ impl KeySet {
         client_verifier(std::iter::once(&self.current).chain(&self.generations))
     }
 
+    /// Returns true if `digest` is the SHA-256 of a CA certificate that this cluster has or once had.
+    pub(crate) fn has_ca(&self, digest: &[u8]) -> bool {
+        self.generations.iter().any(|keys| keys.ca_digest().0 == digest)
+    }
+
     /// Returns true if a trusted CA issued `chain`. C6: a control plane node needs the current CA or
     /// a successor, and gets no overlap.
     pub(crate) fn is_chain_trusted(&self, chain: &[CertificateDer<'_>]) -> bool {

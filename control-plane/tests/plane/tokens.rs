@@ -308,12 +308,22 @@ async fn invitation_registers_the_login_key_of_exactly_one_machine() {
     let hers = Machine::new();
     let another = Machine::new();
     let borrowed_key = v1::UseInvitationRequest {
-        invitation: invited.invitation.clone(),
         public_key: hers.public_key(),
-        signature: another.sign_invitation(&invited.invitation),
+        ..another.sign_invitation(&invited.invitation, Vec::new())
     };
     world.anonymous_client().use_invitation(borrowed_key).await.expect_err("the key is not theirs");
-    let session = world.redeem(&invited.invitation, &hers).await.expect("let in");
+
+    // A relay can neither pass on nor remove the CA with which it has intercepted the call.
+    let real_ca = invited.cluster.clone().expect("an address").ca_sha256;
+    let relayed = hers.sign_invitation(&invited.invitation, vec![real_ca.clone(), vec![7; 32]]);
+    let edited = v1::UseInvitationRequest { trusted_cas: vec![real_ca.clone()], ..relayed.clone() };
+    for request in [relayed, edited] {
+        world.anonymous_client().use_invitation(request).await.expect_err("intercepted");
+    }
+
+    let direct = hers.sign_invitation(&invited.invitation, vec![real_ca]);
+    let session =
+        world.anonymous_client().use_invitation(direct).await.expect("let in").into_inner();
     let me = world.with_token(&session.token).who_am_i(v1::Empty {}).await.expect("known");
     assert_eq!(me.into_inner().principal.expect("a principal").id, "user:dana");
     for machine in [&hers, &another] {

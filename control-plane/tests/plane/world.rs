@@ -165,10 +165,7 @@ impl World {
         invitation: &str,
         machine: &Machine,
     ) -> Result<v1::LogInReply, Status> {
-        let invitation = invitation.to_owned();
-        let public_key = machine.public_key();
-        let signature = machine.sign_invitation(&invitation);
-        let request = v1::UseInvitationRequest { invitation, public_key, signature };
+        let request = machine.sign_invitation(invitation, Vec::new());
         let reply = self.anonymous_client().use_invitation(request).await;
         reply.map(tonic::Response::into_inner)
     }
@@ -250,8 +247,18 @@ impl Machine {
         self.0.public_key().as_ref().to_vec()
     }
 
-    pub(crate) fn sign_invitation(&self, invitation: &str) -> Vec<u8> {
-        self.0.sign(key_proof::invitation_message(invitation).as_bytes()).as_ref().to_vec()
+    pub(crate) fn sign_invitation(
+        &self,
+        invitation: &str,
+        trusted_cas: Vec<Vec<u8>>,
+    ) -> v1::UseInvitationRequest {
+        let message = key_proof::invitation_message(invitation, &trusted_cas);
+        v1::UseInvitationRequest {
+            invitation: invitation.to_owned(),
+            public_key: self.public_key(),
+            signature: self.0.sign(message.as_bytes()).as_ref().to_vec(),
+            trusted_cas,
+        }
     }
 
     pub(crate) fn proof(&self, principal: &str, purpose: ProofPurpose) -> v1::LogInRequest {
