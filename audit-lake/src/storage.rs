@@ -201,6 +201,12 @@ pub async fn rotate_checkpoint_key(
     checkpoints::keys::load(&config.key_file, &config.key_files)?;
     let storage = LockedStorage::open(config).await?;
 
+    // The time becomes a permanent bound on what the old key has signed.
+    if storage.checkpoint.as_ref().is_some_and(|last| now < last.at) {
+        let text = "this machine's clock is behind the lake's last checkpoint; correct it, and rotate the key again";
+        return Err(StoreError::State(text.to_owned()).into());
+    }
+
     // The rotation takes effect with this one write. After a crash, the next start updates the bucket.
     let records = storage.opened.position.frontier.size();
     let key = storage.key.successor(&writ_node::random::bytes(), records, now);
@@ -212,6 +218,32 @@ pub async fn rotate_checkpoint_key(
         claim(bucket, &config.name, &storage.directory, &config.key_file, &config.key_files)
     })?;
     Ok(key.public_keys().clone())
+}
+
+/// Stores a checkpoint key that another lake has exported.
+pub fn import_checkpoint_key(config: &StorageConfig, key: &SigningKey) -> Result<(), StoreError> {
+    check_key_covers_checkpoints(config, key)?;
+    checkpoints::keys::replace(&config.key_file, key, &config.key_files)
+}
+
+/// Fails unless the lake's last checkpoint verifies with `key` or a key that it has replaced. Otherwise the key is a retired one,
+/// or comes from a rotation that this lake has outlived, and its use would leave checkpoints that never verify.
+fn check_key_covers_checkpoints(
+    config: &StorageConfig,
+    key: &SigningKey,
+) -> Result<(), StoreError> {
+    if !config.directory.join(checkpoints::DIRECTORY).exists() {
+        return Ok(());
+    }
+    let Some(last) = checkpoint_bundles::read_latest(&config.directory)? else { return Ok(()) };
+    let Err(error) = last.verify(key.public_keys()) else { return Ok(()) };
+
+    let reason = format!(
+        "the key {} does not verify this lake's checkpoint {} ({error}); use the key with which the lake last ran",
+        key.public_key().id(),
+        last.content.number
+    );
+    Err(StoreError::Key { path: config.key_file.clone(), reason })
 }
 
 /// Locks the lake's directory and claims its bucket. Returns the directory's canonical path, the lock and the checkpoint key.
@@ -226,6 +258,14 @@ pub(crate) fn lock_and_claim(
     let directory = create_directories(&config.directory)?;
     let lock = lock_directory(&directory)?;
     writ_lake_store::layout::remove_temporary_files(&directory);
+
+    if config.key_file.exists() {
+        // An interrupted rotation can leave an unused key, which enabling a wrapping key would not encrypt.
+        atomic_file::remove_temporary_files(atomic_file::directory_of(&config.key_file));
+        let stored_key = checkpoints::keys::load(&config.key_file, &config.key_files)?;
+        check_key_covers_checkpoints(config, &stored_key)?;
+    }
+
     let key = run_blocking(|| {
         claim(
             config.bucket.as_deref(),

@@ -203,3 +203,38 @@ def test_after_a_key_rotation_old_checkpoints_verify_and_the_old_key_signs_nothi
     dev.bring_back("lake")
     until("a forged checkpoint", lambda: "was retired before these records" in str(verify(dev, lake, "--key", dev.work / "trusted.pub")["findings"]), interval=0.5)
     assert all("the lake was rolled back" in it for it in verify(dev, lake)["findings"]), "the control: with the old key, only the edge has noticed"
+
+
+def test_a_lake_refuses_a_key_or_a_rotation_that_would_invalidate_its_checkpoints(dev):
+    def key(command, **options):
+        return dev.writ("lake", "key", command, "--config", dev.dir / "lake.toml", check=False, **options)
+
+    def run_and_stop():
+        dev.psql("DEVELOPER", "SELECT 1")
+        wait_for_lake(dev)
+        dev.kill("LAKE", signal.SIGTERM)
+
+    dev.start("--separate")
+    key_file = dev.dir / "lake/keys/checkpoint.key"
+    run_and_stop()
+    retired = key("export").stdout
+    assert "clock is behind" in key("rotate", env=tools.shifted_clock("-2d")).stderr
+
+    # This rotation is abandoned, as if another lake had taken over with the old key.
+    assert key("rotate").returncode == 0
+    abandoned = key("export").stdout
+    key_file.write_text(retired)
+    dev.bring_back("lake")
+    run_and_stop()
+    assert "does not verify this lake's checkpoint" in key("import", input=abandoned).stderr
+
+    assert key("rotate").returncode == 0
+    current = key("export").stdout
+    dev.bring_back("lake")
+    run_and_stop()
+    key_file.write_text(retired)
+    assert "does not verify this lake's checkpoint" in dev.writ("lake", "--config", dev.dir / "lake.toml", check=False).stderr
+
+    assert key("import", input=current).returncode == 0, "control"
+    dev.bring_back("lake")
+    assert verify(dev, dev.dir / "lake")["intact"]

@@ -208,3 +208,10 @@ def postgres_tests(*options):
 
 if __name__ == "__main__":
     print(venv("pytest", *PYTEST_PACKAGES, system_packages=True))
+
+
+def shifted_clock(offset):
+    """Returns the variables with which libfaketime shifts a process's clock, for example by "+2h"."""
+    debian("faketime")
+    [library] = pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    return {"LD_PRELOAD": str(library), "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}

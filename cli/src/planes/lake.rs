@@ -12,7 +12,7 @@ use writ_audit::erasure::ErasureFilter;
 use writ_audit_lake::app::{self, LakeConfig, LakePorts};
 use writ_audit_lake::eraser::{Eraser, ErasureCounts};
 use writ_audit_lake::standby::{self, StandbyControl};
-use writ_audit_lake::storage::{StorageConfig, rotate_checkpoint_key};
+use writ_audit_lake::storage::{StorageConfig, import_checkpoint_key, rotate_checkpoint_key};
 use writ_audit_lake::{CommitIntervals, LakeError, SqlHost, SqlProgram, worker};
 use writ_evidence::Moment;
 use writ_lake_pg_server::sql_process;
@@ -33,7 +33,7 @@ use super::{LakeFile, WorkerFile, load_given_or_default_path, sd_notify, wait_fo
 use crate::args::{EraseArgs, LakeKeyCommand};
 use crate::commands::verify::witnesses::read_policy;
 use crate::failure::{CommandOutcome, Failure, Result};
-use crate::output::{ProgressReporter, print_note, print_result, say};
+use crate::output::{ProgressReporter, format_time, print_note, print_result, say};
 use crate::settings::ClientSettings;
 use crate::setup::layout::check_may_write;
 
@@ -298,7 +298,7 @@ pub(super) async fn run_key_command(
         LakeKeyCommand::Import(_) => {
             let text = crate::commands::auth::read_secret_from_stdin("checkpoint key")?;
             let key = SigningKey::from_text(&text).map_err(|it| Failure::usage(it.to_string()))?;
-            keys::replace(&storage.key_file, &key, &storage.key_files).map_err(lake_failure)?;
+            import_checkpoint_key(&storage, &key).map_err(lake_failure)?;
 
             let id = key.public_key().id().0;
             let text =
@@ -310,7 +310,8 @@ pub(super) async fn run_key_command(
 }
 
 async fn rotate_key(settings: &ClientSettings, storage: &StorageConfig) -> Result<()> {
-    let keys = rotate_checkpoint_key(storage, now()).await.map_err(lake_failure)?;
+    let at = now();
+    let keys = rotate_checkpoint_key(storage, at).await.map_err(lake_failure)?;
 
     let mut steps = vec!["Back up the new key: `writ lake key export`.".to_owned()];
     if storage.witnesses.is_some() {
@@ -324,7 +325,10 @@ async fn rotate_key(settings: &ClientSettings, storage: &StorageConfig) -> Resul
     steps.push(format!("Give {} to your auditors.", public_file.display()));
 
     let id = keys.current.id().0;
-    let mut text = format!("The checkpoint key is now {id}. Next:");
+    let mut text = format!(
+        "The checkpoint key is now {id}. The old one is retired as of {}. Next:",
+        format_time(at.0)
+    );
     for (number, step) in (1..).zip(steps) {
         text += &format!("\n  {number}. {step}");
     }
