@@ -462,8 +462,10 @@ def test_a_trigger_that_removes_rows_by_ddl_or_in_a_procedure_does_not_pass(shop
     victim = shop.create_table(3)
     shop.direct(f"CREATE PROCEDURE empties() LANGUAGE sql AS 'TRUNCATE {victim}'", "CREATE PROCEDURE idles() LANGUAGE sql AS 'SELECT 1'")
     refused = [f"EXECUTE 'TRUNCATE ' || '{victim}'", f"DROP TABLE {victim}", f"ALTER TABLE {victim} DROP n",
-               f"ALTER TABLE {victim} ALTER n TYPE int USING 0", "CALL empties()", "EXECUTE 'CALL empties()'"]
-    allowed = ["CALL idles()", "DROP TABLE IF EXISTS scratch", "IF TG_OP <> 'TRUNCATE' THEN EXECUTE 'SELECT 1'; END IF"]
+               f"ALTER TABLE {victim} ALTER n TYPE int USING 0", "CALL empties()", "EXECUTE 'CALL empties()'",
+               f"EXECUTE format('%s %I', 'TRUNCATE', '{victim}')", f"DECLARE c text := 'TRUNCATE'; BEGIN EXECUTE c || ' {victim}'; END"]
+    allowed = ["CALL idles()", "DROP TABLE IF EXISTS scratch", "IF TG_OP <> 'TRUNCATE' THEN EXECUTE 'SELECT 1'; END IF",
+               "IF TG_OP NOT IN ('DELETE', 'TRUNCATE') THEN EXECUTE 'SELECT 1'; END IF"]
 
     for body in refused + allowed:
         table = shop.create_table(1)

@@ -28,16 +28,39 @@ pub(super) fn may_remove_rows_by_ddl(text: &str, catalog: &Catalog) -> bool {
         return false;
     }
 
-    // This constant is a value of TG_OP. The start of a command would need a space, or a concatenation.
-    let is_concatenated =
-        text.split("'TRUNCATE'").skip(1).any(|rest| rest.trim_start().starts_with("||"));
-    let tokens =
-        tokenize(&if is_concatenated { text.to_owned() } else { text.replace("'TRUNCATE'", "''") });
+    let tokens = tokenize(&without_trigger_operations(text));
     let is_dynamic = has_token(&tokens, "execute");
     let mut statements = tokens.split(|token| token == ";");
     statements.any(|statement| {
         has_uncounted_command(statement) && (is_dynamic || may_reach_table(statement, catalog))
     })
+}
+
+/// Empties each constant `'TRUNCATE'` in `text` that is only a value of `TG_OP`, and cannot become a command.
+fn without_trigger_operations(text: &str) -> String {
+    const CONSTANT: &str = "'TRUNCATE'";
+    let has_execute = has_token(&tokenize(&text.replace(CONSTANT, "''")), "execute");
+
+    let mut parts = text.split(CONSTANT);
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    for rest in parts {
+        let may_run = has_execute || rest.trim_start().starts_with("||");
+        let is_kept = may_run && !ends_in_comparison_with_operation(&result);
+        result.push_str(if is_kept { CONSTANT } else { "''" });
+        result.push_str(rest);
+    }
+    result
+}
+
+/// Returns true if a constant after `text` is compared with `TG_OP`, alone or in a list, or is a label of `CASE`.
+fn ends_in_comparison_with_operation(text: &str) -> bool {
+    const SKIPPED_WORDS: [&str; 8] =
+        ["", "not", "in", "any", "array", "insert", "update", "delete"];
+
+    let words = text.rsplit(|it: char| it.is_whitespace() || "=<>!([,'".contains(it));
+    let mut words = words.map(str::to_ascii_lowercase);
+    let previous = words.find(|word| !SKIPPED_WORDS.contains(&word.as_str()));
+    matches!(previous.as_deref(), Some("tg_op" | "when"))
 }
 
 fn has_uncounted_command(statement: &[String]) -> bool {
