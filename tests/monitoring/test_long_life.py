@@ -1,6 +1,5 @@
 """Wrong clocks, limits on growth, bad policies and the removal of an edge."""
 
-import glob
 import json
 import signal
 import time
@@ -30,11 +29,7 @@ def dev(new_dev):
 
 def restart_control_plane(dev, offset=None):
     """Restarts the control plane with a clock that libfaketime shifts, for example by "+2h"."""
-    variables = {}
-    if offset:
-        tools.debian("faketime")
-        [library] = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
-        variables = {"LD_PRELOAD": library, "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    variables = tools.shifted_clock(offset) if offset else {}
     dev.kill("CONTROL_PLANE")
     dev.bring_back("control-plane", **variables)
 
@@ -91,7 +86,10 @@ def test_an_emergency_overtakes_the_messages_that_wait(dev):
     dev.writ("channels", "remove", "slow", token="ADMIN")
 
 
-@pytest.mark.parametrize("action, attribute", [("Connect", "now"), ("Write", "statements")])
+@pytest.mark.parametrize("action, attribute", [
+    ("Connect", "now"), ("Connect", "auth_time"), ("Write", "statements"), ("Read", "rows_last_hour"), ("Call", "now"), ("RunOpaque", "now"),
+    ("Administer", "now"), ("RequestAccess", "weekday"), ("BreakGlass", "weekday"), ("RequestDeployment", "weekday"),
+])
 def test_a_policy_that_cannot_be_evaluated_is_refused(dev, action, attribute):
     text = f'@id("broken") forbid (principal in Group::"developers", action == Action::"{action}", resource) when {{ {OVERFLOWS.format(attribute)} }};'
     reply = call(dev, "PUT /policy", {"policies": {"files": [{"name": "broken.cedar", "text": text}]}}, 400)
@@ -122,6 +120,11 @@ def test_a_request_for_a_policy_names_who_would_lose_connect(new_dev):
 
     request = dev.requested("policy", "apply", path)
     assert "take Connect on prod/shop from user:anna" in " ".join(dev.writ("approvals", "show", request, token="DBA2").stdout.split())
+
+    path.write_text('''@id("no-psql") forbid (principal in Group::"analysts", action == Action::"Connect", resource)
+                       when { context.application == "psql" };''', encoding="utf-8")
+    request = dev.requested("policy", "apply", path)
+    assert "from user:anna, depending on" in " ".join(dev.writ("approvals", "show", request, token="DBA2").stdout.split())
     dev.stop()
 
 

@@ -10,21 +10,63 @@ use writ_decision::access_summary::{describe_evaluation_error, find_evaluation_e
 use writ_decision::simulation::{SimulatedDatabase, SimulatedSession, default_agent_delegation};
 use writ_model::config::{ColumnClassification, PolicyFile};
 use writ_model::database_reference::qualified_name;
-use writ_model::{Actor, PrincipalId, Timestamp};
+use writ_model::{Actor, AuthenticationFacts, DurationMs, PrincipalId, Timestamp, Usage};
 use writ_policy::{Policies, RequestContext};
 
-/// The most pairs of a database and a kind of principal that are tried. Each takes about a millisecond.
-const SESSIONS_MAX: usize = 20_000;
+/// The most pairs of a database and a kind of principal that are tried. Each takes about two milliseconds.
+const SESSIONS_MAX: usize = 10_000;
 /// The most principals and databases that a request names for one loss.
 const LISTED_NAMES_MAX: usize = 10;
 /// An address that is reserved for documentation (RFC 5737).
 const TRIAL_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+/// The times after the present at which a connection is also tried. They cover other hours, and a weekend.
+const TRIAL_HOURS_LATER: [u64; 4] = [8, 16, 3 * 24, 5 * 24];
 
 /// Principals that the policies cannot tell apart: they have the same kind and groups, and no rule names one of them.
 struct PrincipalClass<'s> {
     actor: Actor,
     context: RequestContext,
     members: Vec<&'s PrincipalId>,
+}
+
+impl PrincipalClass<'_> {
+    /// Returns a context that has every optional value. A rule that tests such a value is skipped without it.
+    fn full_context(&self) -> RequestContext {
+        let authentication = AuthenticationFacts {
+            auth_time: self.context.now.seconds() - 60,
+            acr: String::new(),
+            amr: ["pwd".to_owned(), "mfa".to_owned()].into(),
+        };
+        RequestContext {
+            client_address: Some(TRIAL_ADDRESS),
+            application_name: "psql".to_owned(),
+            authentication: Some(Arc::new(authentication)),
+            usage: Usage { rows: 10, bytes: 1_000, bits: 2 },
+            rows_expected: Some(10),
+            rows_undone: Some(10),
+            ..self.context.clone()
+        }
+    }
+
+    /// Returns the circumstances in which a connection is tried.
+    fn connection_contexts(&self) -> Vec<RequestContext> {
+        let full = self.full_context();
+        let mut contexts = vec![self.context.clone(), full.clone()];
+        for hours in TRIAL_HOURS_LATER {
+            let now = full.now.plus(DurationMs::from_seconds(hours * 60 * 60));
+            contexts.push(RequestContext { now, ..self.context.clone() });
+        }
+        contexts
+    }
+}
+
+/// The extent to which a principal loses `Connect` on a database.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Loss {
+    /// No connection that was tried succeeds.
+    Always,
+    /// It depends on the address, the application, the login or the time.
+    Sometimes,
 }
 
 struct TrialDatabase {
@@ -58,7 +100,8 @@ impl<'s> PolicyTrial<'s> {
     /// Fails if a rule cannot be evaluated for a connection or for ordinary work. An edge would refuse those (C5).
     pub(crate) fn check_evaluation(&self) -> Result<(), String> {
         for TrialDatabase { name, database, columns } in &self.databases {
-            for PrincipalClass { actor, context, .. } in &self.classes {
+            for class in &self.classes {
+                let actor = &class.actor;
                 let find_error = |context| match SimulatedSession::connect(
                     &self.proposed,
                     actor,
@@ -69,10 +112,10 @@ impl<'s> PolicyTrial<'s> {
                     Err(refusal) => describe_evaluation_error(&refusal),
                 };
 
-                // A rule that tests the client's address is skipped without one.
-                let with_address =
-                    RequestContext { client_address: Some(TRIAL_ADDRESS), ..context.clone() };
-                if let Some(error) = [context, &with_address].into_iter().find_map(find_error) {
+                let full_context = class.full_context();
+                if let Some(error) =
+                    [&class.context, &full_context].into_iter().find_map(find_error)
+                {
                     return Err(format!("it fails for {} in {name}: {error}", actor.principal.id));
                 }
             }
@@ -87,28 +130,58 @@ impl<'s> PolicyTrial<'s> {
             return Vec::new();
         };
 
-        let mut databases_by_losers: BTreeMap<BTreeSet<String>, Vec<String>> = BTreeMap::new();
+        let mut databases_by_losers: BTreeMap<(Loss, BTreeSet<String>), Vec<String>> =
+            BTreeMap::new();
         for TrialDatabase { name, database, .. } in &self.databases {
-            let mut losers = BTreeSet::new();
-            for PrincipalClass { actor, context, members } in &self.classes {
-                let connects = |policies| {
-                    SimulatedSession::connect(policies, actor, database, context).is_ok()
-                };
-                if connects(&in_force) && !connects(&self.proposed) {
-                    losers.extend(members.iter().map(ToString::to_string));
+            let mut losers: BTreeMap<Loss, BTreeSet<String>> = BTreeMap::new();
+            for class in &self.classes {
+                if let Some(loss) = self.find_loss(&in_force, class, database) {
+                    let members = class.members.iter().map(ToString::to_string);
+                    losers.entry(loss).or_default().extend(members);
                 }
             }
-            if !losers.is_empty() {
+            for losers in losers {
                 databases_by_losers.entry(losers).or_default().push(name.clone());
             }
         }
 
-        let describe = |(losers, databases): (BTreeSet<String>, Vec<String>)| {
+        let mut descriptions = Vec::new();
+        for ((loss, losers), databases) in databases_by_losers {
             let losers = format_truncated_name_list(Vec::from_iter(losers), LISTED_NAMES_MAX);
             let databases = format_truncated_name_list(databases, LISTED_NAMES_MAX);
-            format!("take Connect on {databases} from {losers}")
-        };
-        databases_by_losers.into_iter().map(describe).collect()
+            let condition = match loss {
+                Loss::Always => "",
+                Loss::Sometimes => ", depending on the address, application, login or time",
+            };
+            descriptions.push(format!("take Connect on {databases} from {losers}{condition}"));
+        }
+        descriptions
+    }
+
+    fn find_loss(
+        &self,
+        in_force: &Policies,
+        class: &PrincipalClass<'_>,
+        database: &SimulatedDatabase,
+    ) -> Option<Loss> {
+        let mut has_lost = false;
+        let mut still_connects = false;
+        for context in class.connection_contexts() {
+            let connects = |policies| {
+                SimulatedSession::connect(policies, &class.actor, database, &context).is_ok()
+            };
+            if connects(&self.proposed) {
+                still_connects = true;
+            } else if connects(in_force) {
+                has_lost = true;
+            }
+        }
+
+        match (has_lost, still_connects) {
+            (false, _) => None,
+            (true, false) => Some(Loss::Always),
+            (true, true) => Some(Loss::Sometimes),
+        }
     }
 }
 

@@ -6,7 +6,8 @@ use writ_model::config::ColumnClassification;
 use writ_model::facts::{DdlFacts, WriteExtent};
 use writ_model::mask::ColumnMask;
 use writ_model::{
-    ColumnMasks, Decision, Denial, MaskKind, RelationUse, StatementFacts, StatementKind, Verdict,
+    ColumnMasks, Decision, Denial, MaskKind, OpaqueReason, RelationUse, StatementFacts,
+    StatementKind, Verdict,
 };
 use writ_policy::ColumnSensitivity;
 
@@ -174,25 +175,49 @@ pub fn permission_for(
     })
 }
 
-/// Returns a decision that fails to evaluate for ordinary work on the first of the `known` tables, or the reason why no masks can be determined.
+/// Returns the first error in evaluating a request for access, or work on the first of the `known` tables. Every
+/// action of the schema is tried.
 #[must_use]
 pub fn find_evaluation_error(
     session: &SimulatedSession<'_>,
     known: &[ColumnClassification],
 ) -> Option<String> {
+    let policy = session.policy_context();
+    if let Some(error) = policy.policies.find_request_error(&policy.subject, policy.context) {
+        return Some(error);
+    }
+
     let table = tables(known).next()?;
     let tagged = tagged_columns(table);
     if let Err(denial) = session.masks_for_columns(&tagged) {
         return Some(denial.reason);
     }
 
+    trial_statements(&relation_use(table))
+        .iter()
+        .find_map(|facts| describe_evaluation_error(&session.decide_facts(facts, &tagged)))
+}
+
+/// Returns the facts of one statement for each action that a statement can need.
+fn trial_statements(table: &RelationUse) -> Vec<StatementFacts> {
+    use StatementKind as K;
     let activities =
         [Activity::Read, Activity::Export, Activity::ChangeRows, Activity::ChangeSchema];
-    activities.into_iter().find_map(|activity| {
-        describe_evaluation_error(
-            &session.decide_facts(&typical_facts(activity, relation_use(table)), &tagged),
-        )
-    })
+    let mut statements = Vec::from(activities.map(|it| typical_facts(it, table.clone())));
+
+    let read = typical_facts(Activity::Read, table.clone());
+    let function = format!("{}.f", table.schema);
+    statements.push(StatementFacts { functions: ["lower".to_owned()].into(), ..read.clone() });
+    statements.push(StatementFacts {
+        opaque: [OpaqueReason::UntrustedFunction(function)].into(),
+        ..read
+    });
+
+    let write = typical_facts(Activity::ChangeRows, table.clone());
+    for kind in [K::Insert, K::Delete, K::Truncate, K::Grant] {
+        statements.push(StatementFacts { kinds: [kind].into(), ..write.clone() });
+    }
+    statements
 }
 
 /// Returns the error and the name of its rule, if `decision` is a denial because a rule failed to evaluate.

@@ -11,8 +11,8 @@ use writ_model::{
 
 use crate::compile::{CompiledRule, Policies};
 use crate::entities::{
-    BuildError, ExtraEntities, PolicySubject, build_entities, build_temporary_access_context,
-    database_uid, entity_uid, principal_entity, principal_uid,
+    BuildError, ExtraEntities, PolicySubject, RequestContext, build_entities,
+    build_temporary_access_context, database_uid, entity_uid, principal_entity, principal_uid,
 };
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::explain::{denial_from_build_error, denial_from_forbid_rules, evaluation_error_denial};
@@ -60,6 +60,48 @@ pub(crate) fn parse_max_duration(policy: &Policy) -> Result<DurationMs, String> 
 }
 
 impl Policies {
+    /// Returns the first error in evaluating the subject's request for a deployment, or for a group that a rule names.
+    #[must_use]
+    pub fn find_request_error(
+        &self,
+        subject: &PolicySubject<'_>,
+        context: &RequestContext,
+    ) -> Option<String> {
+        let requester = &subject.actor.principal;
+        let amr = Vec::from_iter(context.authentication.iter().flat_map(|it| it.amr.clone()));
+        let mut answers = vec![self.authorize_deployment_request(subject, context.now, &amr)];
+
+        if requester.id.kind() == PrincipalKind::User {
+            for group in BTreeSet::from_iter(groups_named_in_rules(&self.access_rules())) {
+                for emergency in [false, true] {
+                    let access = RequestedAccess {
+                        group: group.clone(),
+                        duration: DURATION_DEFAULT,
+                        emergency,
+                    };
+                    answers.push(self.authorize_access_request(
+                        requester,
+                        &access,
+                        context.now,
+                        &amr,
+                    ));
+                }
+            }
+        }
+
+        answers.into_iter().find_map(|answer| match answer {
+            Ok(AuthorizationResult::Broken(Some(rule), error)) => {
+                Some(format!("rule {rule}: {error}"))
+            }
+            Ok(AuthorizationResult::Broken(None, error)) | Err(BuildError(error)) => Some(error),
+            Ok(AuthorizationResult::Yes(_) | AuthorizationResult::No(_)) => None,
+        })
+    }
+
+    fn access_rules(&self) -> Vec<&CompiledRule> {
+        self.access.policies().filter_map(|policy| self.rules.get(policy.id())).collect()
+    }
+
     /// Decides whether `user` may request `access`, which is temporary membership in a group.
     /// Returns the rule that permits the request, and the terms on which it must be approved.
     ///
@@ -136,8 +178,7 @@ impl Policies {
         now: Timestamp,
         amr: &[String],
     ) -> Vec<(RequestedAccess, HoldTerms)> {
-        let rules: Vec<&CompiledRule> =
-            self.access.policies().filter_map(|policy| self.rules.get(policy.id())).collect();
+        let rules = self.access_rules();
 
         // The longest permitted duration is always the maximum of some rule.
         let durations: BTreeSet<DurationMs> = rules.iter().map(|rule| rule.duration_max).collect();
