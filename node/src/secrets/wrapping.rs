@@ -164,15 +164,19 @@ impl KeyWrapping {
     /// as long as the key service is unavailable.
     pub async fn open_for_service(&self, data_dir: &Path) -> Result<KeyFiles, WrappingError> {
         let mut backoff = RETRY_BACKOFF;
-        let (key_files, stored_data_key) = loop {
-            match self.open_with_data_key(data_dir).await {
+        loop {
+            match self.open_and_rewrap(data_dir).await {
                 Err(error @ WrappingError::Unavailable { .. }) => {
                     tracing::error!(%error, "cannot start yet; will try again");
                     backoff.wait().await;
                 }
-                result => break result?,
+                result => return result,
             }
-        };
+        }
+    }
+
+    async fn open_and_rewrap(&self, data_dir: &Path) -> Result<KeyFiles, WrappingError> {
+        let (key_files, stored_data_key) = self.open_with_data_key(data_dir).await?;
         let Some(key) = &self.key else { return Ok(key_files) };
 
         // Wrapping the data key again moves it to a new wrapping key, or to the latest version of the same one.
