@@ -162,7 +162,7 @@ impl DetailCollector<'_> {
             }
             "crypto_modules" => {
                 for row in &tables.crypto_modules {
-                    let describe = || "Reported by the nodes".to_owned();
+                    let describe = || format!("Reported by the nodes: {}", row.modules);
                     self.add_detail(&row.modules, row.time, "system", describe);
                 }
             }

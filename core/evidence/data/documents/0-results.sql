@@ -157,7 +157,7 @@ WITH candidates (population, test, item, time, user, object) AS (
     FROM account_changes WHERE kind = 'emergency_access'
     UNION ALL SELECT 'rule_changes', NULL, event_seq || '', time, actor, 'Configuration (' || replace(kind, '_', ' ') || '): ' || summary
     FROM rule_changes
-    UNION ALL SELECT 'crypto_modules', NULL, modules, time, 'system', 'Reported by the nodes' FROM crypto_modules
+    UNION ALL SELECT 'crypto_modules', NULL, modules, time, 'system', 'Reported by the nodes: ' || modules FROM crypto_modules
     UNION ALL SELECT 'refused_commands', NULL, actor || ' ' || command, time, actor, 'Command: ' || command FROM refused_commands
     UNION ALL SELECT 'accounts', id, principal, iif(id GLOB 'leaver-*', left_at, period_end), principal, CASE id
         WHEN 'leaver-disabled' THEN 'Last day ' || last_day || '; account not disabled' || coalesce(' until ' || short(disabled_at), '')
