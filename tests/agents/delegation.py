@@ -9,9 +9,9 @@ from testkit.dev import until
 CALL_SECONDS_MAX = 25
 
 
-def post(dev, token, method, params):
+def post(dev, token, method, params, accept="application/json, text/event-stream"):
     """Sends one JSON-RPC request to the MCP server. Returns the HTTP status and the body."""
-    headers = {"Content-Type": "application/json", "Accept": "application/json, text/event-stream",
+    headers = {"Content-Type": "application/json", "Accept": accept,
                "MCP-Protocol-Version": "2025-11-25", "Authorization": f"Bearer {token}"}
     body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
     try:

@@ -131,7 +131,10 @@ def test_a_delete_is_confirmed_then_approved_and_runs_once(dev):
         assert dev.writ("approvals", verb, request, token=who, check=False).returncode == 1, (verb, who)
     assert request not in [it["id"] for it in dev.pending()]
     dev.writ("approvals", "confirm", request, token="DEVELOPER")
-    assert agent.call("wait", handle=change["handle"], seconds=1)["waiting_for"] == "approval by dba"
+    for seconds in 1, "0", 0.0:
+        assert agent.call("wait", handle=change["handle"], seconds=seconds)["waiting_for"] == "approval by dba"
+    assert "whole number" in agent.refusal("wait", handle=change["handle"], seconds=0.5)["message"]
+    assert [post(dev, agent.token, "tools/list", {}, accept)[0] for accept in ("application/json", "*/*")] == [200, 200]
     assert runs() == 0
     dev.writ("approvals", "approve", request, token="DBA1")
     assert agent.outcome(change)["command"] == "DELETE 3"

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -134,6 +134,15 @@ fn routes(tools: &Arc<Tools>, settings: ServerSettings) -> Router {
         .route(&format!("{METADATA_PATH}{PATH}"), metadata_route)
 }
 
+/// Admits every client that accepts JSON. rmcp requires that it also accepts an event stream, which is never sent.
+fn widen_accept_header(headers: &mut HeaderMap) {
+    let accepted = headers.get(header::ACCEPT).map_or("*/*", |it| it.to_str().unwrap_or_default());
+    if ["application/json", "application/*", "*/*"].iter().any(|it| accepted.contains(it)) {
+        let both = HeaderValue::from_static("application/json, text/event-stream");
+        headers.insert(header::ACCEPT, both);
+    }
+}
+
 /// Passes a request with a valid token on, together with its [`Caller`].
 async fn authenticate(
     State(state): State<Arc<(Arc<dyn Gateway>, ServerSettings)>>,
@@ -162,6 +171,7 @@ async fn authenticate(
             let is_behind_tls_proxy = request.extensions().get::<FromTrustedProxy>().is_some()
                 && settings.origin().starts_with("https://");
             request.extensions_mut().insert(Caller { is_behind_tls_proxy, ..caller });
+            widen_accept_header(request.headers_mut());
             next.run(request).await
         }
         Err(refusal) => {

@@ -58,6 +58,16 @@ pub(crate) struct Tools {
 /// The arguments of a call.
 struct Arguments<'a>(&'a JsonObject);
 
+/// Returns the text of a JSON value. Some clients send every number as a float, so `1.0` becomes `1`.
+fn scalar_text(value: &Value) -> String {
+    if let Some(text) = value.as_str() {
+        return text.to_owned();
+    }
+
+    let text = value.to_string();
+    text.strip_suffix(".0").unwrap_or(&text).to_owned()
+}
+
 impl Arguments<'_> {
     /// Fails if there is an argument that is not among `known`. It may be a misspelt one.
     fn reject_unknown(&self, known: &[&str]) -> Result<(), Refusal> {
@@ -103,7 +113,7 @@ impl Arguments<'_> {
     fn template_parameter_value(&self, name: &str) -> Result<Option<String>, Refusal> {
         match self.0.get(name) {
             Some(Value::Null) => Ok(None),
-            Some(scalar @ (Value::Number(_) | Value::Bool(_))) => Ok(Some(scalar.to_string())),
+            Some(scalar @ (Value::Number(_) | Value::Bool(_))) => Ok(Some(scalar_text(scalar))),
             Some(_) => self.optional_string(name).map(|text| Some(text.to_owned())),
             None => self.required_string(name).map(|_| None),
         }
@@ -116,7 +126,8 @@ impl Arguments<'_> {
         let wrong = || {
             Refusal::invalid_arguments("seconds must be a whole number", "use 0 to 20, or omit it")
         };
-        Ok(Duration::from_secs(seconds.as_u64().ok_or_else(wrong)?).min(CALL_TIME_MAX))
+        let seconds = scalar_text(seconds).trim().parse().map_err(|_| wrong())?;
+        Ok(Duration::from_secs(seconds).min(CALL_TIME_MAX))
     }
 }
 
