@@ -201,6 +201,23 @@ def test_other_ways_to_read_are_certain_or_possible(dev):
     assert reasons == {"mark_copy": ["copy"], "mark_limit": ["limit"], "mark_message": ["message"], "mark_stored": ["stored"]}
 
 
+def test_a_count_is_no_disclosure_and_a_row_with_a_document_is_certain(dev):
+    dev.direct("""CREATE TABLE members AS SELECT id, email, jsonb_build_object('theme', 'dark', 'backup', 'b' || email) AS settings
+                  FROM customers WHERE id <= 60""")
+    until("the tag", lambda: "members.settings" in dev.writ("databases", "classify", "shop", token="ADMIN").stdout, interval=0.3)
+    counts = "SELECT 1 AS mark_plain_count, count(email), count(DISTINCT ssn) AS n FROM customers"
+    dev.psql("ADMIN", counts, "SELECT 1 AS mark_plain_row, * FROM members WHERE id = 20", "SELECT 1 AS mark_plain_max, max(email) FROM customers")
+    with Connection(mysql_url(dev, "ADMIN")) as admin:
+        admin.rows(counts)
+    wait_for_lake(dev)
+
+    def search(value):
+        return [{it for it in markers(found) if "plain" in it} for found in disclosed(dev, value)]
+
+    assert search("nobody@nowhere.example") == [set(), {"mark_plain_max"}]
+    assert search("b" + email(dev, 20)) == [{"mark_plain_row"}, {"mark_plain_max"}]
+
+
 def test_reads_that_hide_their_origin_are_possible(dev):
     value, row = email(dev, 12), "FROM customers c WHERE id = 12"
     received = [dev.psql("ADMIN", *commands, check=False) for commands in [

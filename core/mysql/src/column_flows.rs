@@ -77,8 +77,11 @@ impl StatementAnalyzer<'_> {
 
         let mut flows = ColumnFlows::default();
         for item in tokens.split_at_commas(list_start..list_end) {
-            let is_selected = is_plain_column(tokens, item.clone());
-            let columns = if is_selected { &mut flows.selected } else { &mut flows.computed };
+            let columns = match select_item_form(tokens, item.clone()) {
+                SelectItemForm::Column => &mut flows.selected,
+                SelectItemForm::Count => continue,
+                SelectItemForm::Expression => &mut flows.computed,
+            };
             for at in item {
                 columns.extend(self.columns_named_at(at));
             }
@@ -119,10 +122,24 @@ impl StatementAnalyzer<'_> {
     }
 }
 
-/// Returns true for `column`, `table.column` or `*`, with an optional `AS alias`.
-fn is_plain_column(tokens: &Tokens, item: Range<usize>) -> bool {
+/// The form of an item of a select list. The first two can have an alias with `AS`.
+enum SelectItemForm {
+    /// A column's name, or `*`.
+    Column,
+    /// A count, which says no more about its argument than a WHERE clause would.
+    Count,
+    Expression,
+}
+
+fn select_item_form(tokens: &Tokens, item: Range<usize>) -> SelectItemForm {
+    let ends_at = |end| item.end == end || (item.end == end + 2 && tokens.keyword(end) == "as");
+    let is_count = tokens.keyword(item.start) == "count" && tokens.is_symbol(item.start + 1, b'(');
+    if is_count && ends_at(tokens.skip_group(item.start + 1)) {
+        return SelectItemForm::Count;
+    }
+
     let at = tokens.skip_qualifiers(item.start);
     let is_name =
         matches!(tokens.kind(at), TokenKind::Word | TokenKind::Name | TokenKind::Symbol(b'*'));
-    is_name && (item.end == at + 1 || (item.end == at + 3 && tokens.keyword(at + 1) == "as"))
+    if is_name && ends_at(at + 1) { SelectItemForm::Column } else { SelectItemForm::Expression }
 }

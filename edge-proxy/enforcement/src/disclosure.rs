@@ -8,6 +8,7 @@ use std::sync::Arc;
 use writ_audit::disclosure::{DisclosureRef, EncodedSource, PossibleDisclosure, ValueDigest};
 use writ_model::Timestamp;
 
+use crate::disclosure_plan::ValueSigns;
 pub use crate::disclosure_plan::{DisclosurePlan, DisclosureScope, ValueFlow, WatchedColumn};
 use crate::recording::{Journal, StatementRecorder};
 
@@ -17,6 +18,10 @@ pub const VALUES_PER_COLUMN_MAX: usize = 10_000;
 const VALUE_BYTES_MAX: usize = 254;
 /// The longest such cell without an `@`, in bytes.
 const IDENTIFIER_BYTES_MAX: usize = 64;
+/// The longest document or sentence that is searched for addresses, in bytes.
+const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
+/// The fewest digits of an identifier such as a national ID.
+const IDENTIFIER_DIGITS_MIN: usize = 4;
 /// The number of digests for which an idle session keeps memory.
 const IDLE_DIGESTS_MAX: usize = 16;
 
@@ -141,17 +146,36 @@ impl DisclosureCollector {
 
     /// Adds the value of a result column, as text. `None` is a value that the engine cannot read. NULL is no value.
     pub fn add_value(&mut self, position: usize, text: Option<&str>) {
-        let progress = self.watched_index(position).and_then(|index| self.columns.get_mut(index));
-        let (Some((_, plan)), Some(progress)) = (&self.statement, progress) else { return };
-        progress.value_count += 1;
-        if progress.value_count > VALUES_PER_COLUMN_MAX {
-            return progress.note_possible(PossibleDisclosure::Limit);
+        let Some((_, plan)) = &self.statement else { return };
+        let Some(index) = self.watched_index(position) else { return };
+        let (Some(column), Some(progress)) = (plan.columns.get(index), self.columns.get_mut(index))
+        else {
+            return;
+        };
+
+        let mut add_digest = |value: &str, progress: &mut ColumnProgress| {
+            progress.value_count += 1;
+            if progress.value_count > VALUES_PER_COLUMN_MAX {
+                return progress.note_possible(PossibleDisclosure::Limit);
+            }
+            progress.digests.extend(plan.key.digest(value, &mut self.scratch));
+        };
+
+        let Some(text) = text.map(str::trim).filter(|it| it.len() <= DOCUMENT_BYTES_MAX) else {
+            return progress.note_possible(PossibleDisclosure::Format);
+        };
+        if text.len() <= VALUE_BYTES_MAX && is_single_value(text) {
+            return add_digest(text, progress);
         }
-        let text = text.map(str::trim).filter(|it| it.len() <= VALUE_BYTES_MAX);
-        if !text.is_some_and(is_single_value) {
+
+        // A document or a sentence: its addresses are certain, and any other value in it is possible.
+        addresses_in(text).for_each(|address| add_digest(address, progress));
+        if may_hide_value(text, column.signs) {
             progress.note_possible(PossibleDisclosure::Format);
+            if text.len() <= VALUE_BYTES_MAX {
+                add_digest(text, progress);
+            }
         }
-        progress.digests.extend(text.and_then(|it| plan.key.digest(it, &mut self.scratch)));
     }
 
     /// Like [`Self::add_value`], for a number. The zeros that a decimal type adds after the point are ignored.
@@ -271,9 +295,59 @@ fn is_single_value(text: &str) -> bool {
     }
 }
 
+/// Returns the words of `text` that have an `@`.
+fn addresses_in(text: &str) -> impl Iterator<Item = &str> {
+    let is_separator = |letter: char| {
+        letter.is_whitespace() || letter.is_control() || "{}[]()<>\",;:".contains(letter)
+    };
+    let words = text.split(is_separator).filter(|word| word.contains('@'));
+    words.map(|word| word.trim_matches(['.', '!', '?', '\'']))
+}
+
+/// Returns true if a document or a sentence may have an indexed value that [`addresses_in`] does not return exactly.
+fn may_hide_value(text: &str, signs: ValueSigns) -> bool {
+    let is_plain = |address: &str| {
+        address.matches('@').count() == 1
+            && address.starts_with(char::is_alphanumeric)
+            && address.ends_with(char::is_alphanumeric)
+            && address.chars().all(|letter| letter.is_alphanumeric() || "@._+-".contains(letter))
+    };
+    let has_encoded_address = text.contains("\\u0040") || text.contains("%40");
+    if has_encoded_address || !addresses_in(text).all(is_plain) {
+        return true;
+    }
+
+    match signs {
+        ValueSigns::Address => false,
+        ValueSigns::AddressOrDigits => {
+            text.chars().filter(|it| it.is_numeric()).count() >= IDENTIFIER_DIGITS_MIN
+        }
+        ValueSigns::Anything => true,
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::is_single_value;
+    use super::*;
+
+    #[test]
+    fn a_document_is_possible_only_if_it_may_hide_a_value() {
+        let document =
+            r#"{"email": true, "to": ["ada@example.com", "Bo <bo@example.com>"], "since": 2024}"#;
+        assert_eq!(Vec::from_iter(addresses_in(document)), ["ada@example.com", "bo@example.com"]);
+        assert!(!may_hide_value(document, ValueSigns::Address));
+        assert!(may_hide_value(document, ValueSigns::AddressOrDigits));
+        assert!(may_hide_value("VIP, free shipping", ValueSigns::Anything));
+
+        for text in [
+            r#"["\nada@example.com"]"#,
+            "see ?to=ada@example.com&x",
+            "to ada%40example.com",
+            "a@b.c/d@e.f x",
+        ] {
+            assert!(may_hide_value(text, ValueSigns::Address), "{text}");
+        }
+    }
 
     #[test]
     fn documents_lists_and_sentences_are_not_single_values() {

@@ -29,6 +29,29 @@ impl ValueFlow {
     }
 }
 
+/// The signs by which a document or a sentence shows that it has an indexed value. Later variants cover the earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ValueSigns {
+    /// Every value is an e-mail address.
+    Address,
+    /// Every value is an address, or has several digits.
+    AddressOrDigits,
+    /// Any text can be a value.
+    Anything,
+}
+
+impl ValueSigns {
+    fn of_tag(tag: &Tag) -> Self {
+        match tag.as_str() {
+            "pii.email" => Self::Address,
+            "pii.national_id" | "pii.phone" | "payment.card" | "payment.iban" => {
+                Self::AddressOrDigits
+            }
+            _ => Self::Anything,
+        }
+    }
+}
+
 /// An indexed column that the principal sees unmasked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchedColumn {
@@ -39,6 +62,7 @@ pub struct WatchedColumn {
     /// True if the column's type is a kind of string.
     pub is_text: bool,
     pub(crate) flow: ValueFlow,
+    pub(crate) signs: ValueSigns,
     /// The possible disclosure that is known before the statement runs.
     pub(crate) possible: Option<PossibleDisclosure>,
     pub(crate) source: EncodedSource,
@@ -99,8 +123,8 @@ pub struct DisclosureScope {
     groups: Vec<String>,
     /// The indexed tags that occur in the database.
     tags: BTreeSet<Tag>,
-    /// The indexed columns that are not masked, by schema, relation and name.
-    unmasked: BTreeMap<String, BTreeMap<String, BTreeMap<String, Tag>>>,
+    /// The indexed columns that are not masked, by schema, relation and name, each with its indexed tags.
+    unmasked: BTreeMap<String, BTreeMap<String, BTreeMap<String, Vec<Tag>>>>,
 }
 
 impl DisclosureScope {
@@ -142,7 +166,7 @@ impl DisclosureScope {
             if !is_masked(masks, &column.schema, &column.relation, &column.column) {
                 let relations = scope.unmasked.entry(column.schema.clone()).or_default();
                 let columns = relations.entry(column.relation.clone()).or_default();
-                columns.insert(column.column.clone(), tag.clone());
+                columns.entry(column.column.clone()).or_default().push(tag.clone());
             }
         }
 
@@ -183,10 +207,10 @@ impl DisclosureScope {
             for relation in relations_to_examine(facts, catalog, &mut tables) {
                 let relatives = relatives_of(relation);
                 for column in &relation.columns {
-                    if let Some(tag) = self.unmasked_tag(&relatives, &column.name, masks)
+                    if let Some(tags) = self.unmasked_tags(&relatives, &column.name, masks)
                         && let Some(flow) = column_flow(facts, relation, column, &mut flow_of)
                     {
-                        watched.push(self.watch_column(relation, column, tag, flow));
+                        watched.extend(self.watch_column(relation, column, tags, flow));
                     }
                 }
             }
@@ -199,38 +223,39 @@ impl DisclosureScope {
         Some(Arc::new(DisclosurePlan { key, columns: watched, tables }))
     }
 
-    /// Returns the indexed tag of a column that no relative masks.
-    fn unmasked_tag(
+    /// Returns the indexed tags of a column that no relative masks.
+    fn unmasked_tags(
         &self,
         relatives: &[&Relation],
         column: &str,
         masks: &ColumnMasks,
-    ) -> Option<&Tag> {
-        let tag_in = |it: &&Relation| self.unmasked.get(&it.schema)?.get(&it.name)?.get(column);
-        let tag = relatives.iter().find_map(tag_in)?;
-        (!relatives.iter().any(|it| is_masked(masks, &it.schema, &it.name, column))).then_some(tag)
+    ) -> Option<&Vec<Tag>> {
+        let tags_in = |it: &&Relation| self.unmasked.get(&it.schema)?.get(&it.name)?.get(column);
+        let tags = relatives.iter().find_map(tags_in)?;
+        (!relatives.iter().any(|it| is_masked(masks, &it.schema, &it.name, column))).then_some(tags)
     }
 
     fn watch_column(
         &self,
         relation: &Relation,
         column: &Column,
-        tag: &Tag,
+        tags: &[Tag],
         flow: ValueFlow,
-    ) -> WatchedColumn {
+    ) -> Option<WatchedColumn> {
         let name = ColumnRef {
             schema: relation.schema.clone(),
             relation: relation.name.clone(),
             column: column.name.clone(),
         };
-        WatchedColumn {
-            source: self.encode_source(&name, tag),
+        Some(WatchedColumn {
+            source: self.encode_source(&name, tags.last()?),
+            signs: tags.iter().map(ValueSigns::of_tag).max()?,
             name,
             origin: (relation.oid, column.number),
             is_text: column.type_category == 'S',
             possible: flow.is_stored.then_some(PossibleDisclosure::Stored),
             flow,
-        }
+        })
     }
 
     /// Returns one entry for each tag if the statement can reveal columns that its facts do not list.
@@ -260,6 +285,7 @@ impl DisclosureScope {
             name: name.clone(),
             origin: (0, 0),
             is_text: false,
+            signs: ValueSigns::Anything,
             flow: ValueFlow::default(),
             possible: Some(possible),
         };

@@ -13,10 +13,10 @@ use writ_mysql::decision::MysqlRequest;
 use crate::wire::parameters::ValueEncoding;
 use crate::wire::reply::{self, ColumnDefinition, ReplyPart};
 
-/// The type numbers of `DECIMAL`, of the integers, and of the strings other than JSON.
+/// The type numbers of `DECIMAL`, of the integers, and of the strings, JSON included.
 const DECIMAL_TYPES: [u8; 2] = [0, 246];
 const INTEGER_TYPES: [u8; 5] = [1, 2, 3, 8, 9];
-const STRING_TYPES: [u8; 8] = [15, 247, 249, 250, 251, 252, 253, 254];
+const STRING_TYPES: [u8; 9] = [15, 245, 247, 249, 250, 251, 252, 253, 254];
 
 /// Plans how to record which sensitive values a statement reveals to its client. The audit log
 /// indexes such disclosures for the columns in `scope`.

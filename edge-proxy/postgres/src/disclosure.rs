@@ -17,8 +17,8 @@ use writ_postgres::decision::DecisionRequest;
 use crate::wire::binary;
 use crate::wire::frame::{self, DescribedColumn};
 
-/// `name`, `text`, `bpchar` and `varchar`. Their binary format is their text.
-const STRING_TYPES: [u32; 4] = [19, 25, 1042, 1043];
+/// `name`, `text`, `json`, `bpchar`, `varchar` and `jsonb`. Their binary format is their text, for `jsonb` after a control character.
+const STRING_TYPES: [u32; 6] = [19, 25, 114, 1042, 1043, 3802];
 /// `int8`, `int2`, `int4`, `numeric` and `uuid`. No setting changes their text.
 const NUMBER_TYPES: [u32; 5] = [20, 21, 23, 1700, 2950];
 

@@ -393,6 +393,18 @@ impl<'a> LineagePass<'a> {
             call.agg_star || call.agg_distinct || call.agg_within_group || call.over.is_some();
         sum.aggregate |= has_aggregate_syntax || AGGREGATES.binary_search(&name).is_ok();
 
+        // A count says no more about its argument than a WHERE clause would.
+        if self.counts_as_filter
+            && name == "count"
+            && call.over.is_none()
+            && call.agg_order.is_empty()
+        {
+            let mut counted = LineageAccumulator::new();
+            self.trace_exprs(&call.args, scope, &mut counted);
+            self.trace_optional_expr(call.agg_filter.as_deref(), scope, &mut counted);
+            return self.record_indirect_uses(IndirectUse::Filter, counted);
+        }
+
         self.trace_exprs(&call.args, scope, sum);
         self.trace_exprs(&call.agg_order, scope, sum);
         self.trace_optional_expr(call.agg_filter.as_deref(), scope, sum);

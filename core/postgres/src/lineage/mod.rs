@@ -92,6 +92,8 @@ pub(crate) struct LineagePass<'a> {
     is_in_matched_filter: bool,
     /// True while the pass is in a view's definition, of which a statement may use only some columns.
     is_in_view: bool,
+    /// True if the arguments of `count` only select rows, and are no sources of its value.
+    counts_as_filter: bool,
     pub(crate) lineage: Lineage,
     depth: usize,
     steps: usize,
@@ -104,6 +106,7 @@ pub(crate) fn trace_statements(
     names: &NameContext,
 ) -> Lineage {
     let mut pass = LineagePass::new(catalog, names, ViewExpansion::Nothing);
+    pass.counts_as_filter = true;
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
         pass.trace_statement(statement);
     }
@@ -130,6 +133,7 @@ impl<'a> LineagePass<'a> {
             masks: None,
             matched_filters: None,
             checks_hashes: false,
+            counts_as_filter: false,
             hash_misuses: BTreeMap::new(),
             hash_parameters: Vec::new(),
             choosing_keys: BTreeSet::new(),
