@@ -76,8 +76,10 @@ impl DetailCollector<'_> {
                     let id = &row.statement_id;
                     let user = row.actor_user.as_deref().unwrap_or_default();
                     let kinds = &row.statement_kinds;
+                    let mode =
+                        if checks::passed_in_observe_mode(row) { ", in observe mode" } else { "" };
                     let describe =
-                        || format!("Database {}: {kinds} (statement {id})", row.database);
+                        || format!("Database {}: {kinds}{mode} (statement {id})", row.database);
                     self.add_detail(id, row.time, user, describe);
                 }
             }
@@ -130,12 +132,14 @@ impl DetailCollector<'_> {
         match population {
             "approvals" => {
                 for row in &tables.approvals {
-                    let approvers = match row.approved_by.as_deref() {
-                        None | Some("") => "nobody",
-                        Some(names) => names,
-                    };
                     let id = &row.approval_id;
-                    let describe = || format!("Request {id}, approved by {approvers}");
+                    let describe = || match row.approved_by.as_deref().unwrap_or_default() {
+                        "" if row.observe_mode => {
+                            format!("Request {id}, observe mode started by one administrator")
+                        }
+                        "" => format!("Request {id}, approved by nobody"),
+                        approvers => format!("Request {id}, approved by {approvers}"),
+                    };
                     self.add_detail(id, row.time, &row.actor_user, describe);
                 }
             }

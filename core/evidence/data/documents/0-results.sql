@@ -59,7 +59,7 @@ INSERT INTO kinds VALUES
     ('keys-confirmed-locally', 'review', 'account_changes'),
     ('rules-then-data', 'review', 'rule_changes'),
     ('by-hand', 'review', 'statements'),
-    ('exempt-truncates', 'review', 'statements'),
+    ('exempt-destruction', 'review', 'statements'),
     ('bulk', 'review', 'statements'),
     ('guessing', 'review', 'connections_refused'),
     ('no-other-way-in', 'review', 'server_roles'),
@@ -133,7 +133,8 @@ CREATE INDEX responses_by_item ON responses (id, item, n);
 CREATE TABLE details AS
 WITH candidates (population, test, item, time, user, object) AS (
     SELECT 'statements', NULL, statement_id, time, actor_user,
-        'Database ' || database || ': ' || statement_kinds || ' (statement ' || statement_id || ')'
+        'Database ' || database || ': ' || statement_kinds
+        || iif(effect = 'forwarded' AND array_has_any(rules, 'observe.hold,observe.refusal'), ', in observe mode', '') || ' (statement ' || statement_id || ')'
     FROM statements WHERE statement_id IN (SELECT item FROM items)
     UNION ALL SELECT 'sessions', NULL, session_id, time, actor_user,
         'Database ' || database || ', from ' || client_address || ' (session ' || session_id || ')' FROM sessions
@@ -144,7 +145,8 @@ WITH candidates (population, test, item, time, user, object) AS (
     FROM connections_refused
     UNION ALL SELECT 'record_reads', NULL, reader, time, reader, 'Audit log' FROM record_reads
     UNION ALL SELECT 'approvals', NULL, approval_id, time, actor_user,
-        'Request ' || approval_id || ', approved by ' || coalesce(nullif(approved_by, ''), 'nobody') FROM approvals
+        'Request ' || approval_id || coalesce(', approved by ' || nullif(approved_by, ''),
+            iif(observe_mode, ', observe mode started by one administrator', ', approved by nobody')) FROM approvals
     UNION ALL SELECT 'approval_uses', NULL, approval_id || ' ' || session_id, uses.used_at, approvals.actor_user,
         'Statement run under request ' || approval_id || ' (session ' || session_id || ')'
     FROM approval_uses uses LEFT JOIN approvals USING (approval_id)

@@ -28,7 +28,8 @@ SELECT
     said(payload, 'request', 'quorum') = 0 AND said(payload, 'request', 'on_behalf_of') <> ''
         AND EXISTS (SELECT * FROM approval_steps WHERE id = request.id AND step = 'confirmed') AS confirmation_only,
     said(payload, 'request', 'ticket') AS ticket,
-    said(payload, 'request', 'ticket_patterns') <> '' AS ticket_required
+    said(payload, 'request', 'ticket_patterns') <> '' AS ticket_required,
+    said(payload, 'request', 'access', 'group') = 'observe-mode' AS observe_mode
 FROM approval_steps request, settings
 WHERE step = 'requested' AND (SELECT max(time) FROM approval_steps WHERE id = request.id) >= period_start
 ORDER BY id;

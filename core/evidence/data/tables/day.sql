@@ -32,7 +32,7 @@ SELECT review, principal, group_name, due_at, decided_by, iif(decided_at < perio
 FROM main.review_items, settings WHERE time < period_end AND coalesce(review_items.closed_at >= period_start, TRUE);
 
 CREATE TEMP TABLE approvals AS
-SELECT approval_id, actor_user, on_behalf_of, approved_by, confirmation_only, ticket, ticket_required,
+SELECT approval_id, actor_user, on_behalf_of, approved_by, confirmation_only, ticket, ticket_required, observe_mode,
     iif(granted_at < period_end, granted_at, NULL) AS granted_at
 FROM main.approvals, settings
 WHERE day IN (substr(time, 1, 10), substr(granted_at, 1, 10), substr(used_at, 1, 10)) OR approval_id IN (SELECT approval_id FROM statements);

@@ -95,21 +95,22 @@ pub(super) fn is_exempt_truncate(row: &StatementRow) -> bool {
         && !lists_intersect(&row.statement_kinds, "drop,alter")
 }
 
-pub(super) const EXEMPT_TRUNCATES: TestDefinition = TestDefinition {
-    id: "exempt-truncates",
+pub(super) const EXEMPT_DESTRUCTION: TestDefinition = TestDefinition {
+    id: "exempt-destruction",
     kind: TestKind::Review,
-    title: "Services that empty tables without an approval",
+    title: "Destructive changes that policy allows without an approval",
     population: "statements",
-    count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('truncate', ','))",
-    sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('truncate', ',')) AND actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ','))",
+    count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
+    sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ',')) AND (array_has_any(string_to_array(coalesce(rules, ''), ','), string_to_array('schema-owner', ',')) OR (actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ','))))",
     run: |tables| {
         let is_case = |row: &StatementRow| {
             row.protected
                 && was_forwarded_to_database(row)
-                && lists_intersect(&row.statement_kinds, "truncate")
+                && lists_intersect(&row.statement_kinds, "drop,truncate,alter")
         };
         collect_findings(&tables.statements, is_case, |row| {
-            is_exempt_truncate(row).then(|| statement_id(row))
+            let is_exempt = is_exempt_truncate(row) || lists_intersect(&row.rules, "schema-owner");
+            is_exempt.then(|| statement_id(row))
         })
     },
 };

@@ -113,7 +113,7 @@ fn was_forwarded_to_database(row: &StatementRow) -> bool {
     &*row.effect == "forwarded"
 }
 
-fn passed_in_observe_mode(row: &StatementRow) -> bool {
+pub(crate) fn passed_in_observe_mode(row: &StatementRow) -> bool {
     was_forwarded_to_database(row) && lists_intersect(&row.rules, "observe.hold,observe.refusal")
 }
 
@@ -306,7 +306,7 @@ pub const CHECKS: &[TestDefinition] = &[
     TestDefinition {
         id: "destruction-approved",
         kind: TestKind::Exception,
-        title: "Destructive changes in protected environments are approved",
+        title: "Destructive changes in protected environments are approved, or made by the schema's owner",
         population: "statements",
         count_sql: "SELECT count(*) AS cases FROM statements WHERE protected AND effect = 'forwarded' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ',')) AND NOT (actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ','))) AND NOT array_has_any(string_to_array(coalesce(rules, ''), ','), string_to_array('schema-owner', ','))",
         sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND coalesce(approval_id, '') = '' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ',')) AND NOT (actor_kind = 'service' AND decision = 'allow' AND coalesce(approval_id, '') = '' AND NOT array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,alter', ','))) AND NOT array_has_any(string_to_array(coalesce(rules, ''), ','), string_to_array('schema-owner', ','))",
@@ -464,7 +464,7 @@ pub const CHECKS: &[TestDefinition] = &[
     lists::LOCALLY_CONFIRMED_KEYS,
     lists::RULES_THEN_DATA,
     lists::MANUAL_CHANGES,
-    lists::EXEMPT_TRUNCATES,
+    lists::EXEMPT_DESTRUCTION,
     lists::BULK_READS,
     lists::FAILED_LOGINS,
     lists::DIRECT_LOGINS,

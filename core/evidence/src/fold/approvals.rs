@@ -64,6 +64,7 @@ fn approval_from_request(
         statement_text: shared_str_if_non_empty(statement_text),
         ticket: json_str_at(payload, "/request/ticket").into(),
         ticket_required: !ticket_patterns.is_empty(),
+        observe_mode: json_str_at(payload, "/request/access/group") == "observe-mode",
         // Later events fill in these fields.
         approved_by: None,
         granted_at: None,

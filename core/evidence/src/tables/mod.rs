@@ -162,6 +162,8 @@ pub struct ApprovalRow {
     pub ticket: SharedStr,
     /// True if the rules required a ticket reference.
     pub ticket_required: bool,
+    /// True if the request puts a service in observe mode.
+    pub observe_mode: bool,
 }
 
 /// An execution under an approval. The digests cover the text, values, session, role, search path and resolved names.

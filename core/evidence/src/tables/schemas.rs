@@ -122,6 +122,7 @@ pub const TABLE_SCHEMAS: &[TableShape] = &[
             ("confirmation_only", FLAG),
             ("ticket", TEXT),
             ("ticket_required", FLAG),
+            ("observe_mode", FLAG),
         ],
     },
     TableShape {
