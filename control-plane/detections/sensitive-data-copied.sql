@@ -6,7 +6,7 @@
 -- history: 3d
 
 -- A statement created a table, or inserted into one whose name is less than a day old. It read sensitive columns unmasked, itself or
--- through a temporary table. A copy that stays in a temporary table is not reported, and neither is the work of a schema's declared owner.
+-- through a temporary table. A copy that stays in a temporary table is not reported, and neither is approved work or that of a schema's declared owner.
 WITH recent_facts AS (
     -- Every edge writes its facts again each day.
     SELECT facts, max(payload) AS content FROM records WHERE kind = 'facts' AND lake_index >= :history_record GROUP BY facts
@@ -20,7 +20,7 @@ WITH recent_facts AS (
     SELECT time, lake_index, statement_id, actor_user, on_behalf_of, environment, database, session_id, relations_written, command_tag
     FROM succeeded
     WHERE outcome_index BETWEEN :first_record AND :last_record AND statement_kinds ~ 'create|insert|merge'
-      AND ',' || rules || ',' NOT LIKE '%,schema-owner,%'
+      AND ',' || rules || ',' NOT LIKE '%,schema-owner,%' AND coalesce(approval_id, '') = ''
 ), defined AS (
     SELECT statement_id, time, environment, database, jsonb_array_elements_text(content -> 'defines') AS name
     FROM succeeded

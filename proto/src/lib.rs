@@ -1,6 +1,7 @@
 //! The interfaces between planes: generated gRPC messages and services, and fail-closed conversions
 //! to the model.
 
+mod alerts;
 pub mod approvals;
 mod channels;
 pub mod chunking;

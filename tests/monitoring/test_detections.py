@@ -55,7 +55,7 @@ def dev(new_dev):
 
 
 def test_ordinary_work_matches_no_built_in_rule(dev):
-    assert sorted(it["name"] for it in as_json(dev, "detections", "list")) == sorted(BUILT_IN) and len(BUILT_IN) == 13
+    assert sorted(it["name"] for it in as_json(dev, "detections", "list")) == sorted(BUILT_IN) and len(BUILT_IN) == 14
     dev.psql("DEVELOPER", "SELECT * FROM customers", "UPDATE products SET stock = stock WHERE id = 1")
     assert dev.psql("DEVELOPER", "SELECT nothing FROM customers", check=False).returncode != 0
     assert Delegation(dev, "read tickets").psql("SELECT subject FROM support_tickets LIMIT 3").returncode == 0
@@ -71,7 +71,7 @@ def test_first_unmasked_access_is_reported_once(dev):
     assert "SELECT email" in dev.lake(f"SELECT statement_text FROM records WHERE lake_index = {alert['records'][0]}")[0]["statement_text"]
     dev.psql("ADMIN", "SELECT ssn FROM customers WHERE id = 2", "SELECT iban FROM payments WHERE id = 1")
     wait_for_alert(dev, "first-unmasked-access", "payments")
-    assert [it["count"] for it in alerts(dev, "first-unmasked-access")] == [1, 1]
+    assert [it["count"] for it in alerts(dev, "first-unmasked-access")] == [2], "one alert for each person and database"
 
 
 def test_unusual_volume(dev):

@@ -423,6 +423,9 @@ impl LakeReader {
                     statement.access.push(format!("approval {approval_id}"));
                 }
                 statement.why.extend(describe_request(row));
+                // A deployment's reason is also its purpose.
+                statement.why.sort();
+                statement.why.dedup();
             }
         }
 

@@ -111,23 +111,39 @@ impl LakeReader {
         Ok(RecordedTraffic { groups, facts })
     }
 
-    /// Returns the time of each principal's latest query on the lake from `since` on.
-    pub async fn read_last_queries(
-        &self,
-        since: Timestamp,
-    ) -> Result<Vec<(PrincipalId, Timestamp)>> {
+    /// Returns each principal's latest query on the lake from `since` on, once for the console and once for other clients.
+    pub async fn read_last_queries(&self, since: Timestamp) -> Result<Vec<LastQuery>> {
         let query = format!(
-            "SELECT actor_user, on_behalf_of, max(time) AS last_at FROM questions WHERE {} GROUP BY 1, 2",
+            "SELECT actor_user, on_behalf_of, application_name = '{CONSOLE_APPLICATION_NAME}', max(time) AS last_at \
+             FROM questions WHERE {} GROUP BY 1, 2, 3",
             since_sql("time", since.0)
         );
+
         let mut found = Vec::new();
         for row in self.query_rows(&query).await? {
             let at = crate::columns::parse_timestamp(&row, "last_at")?;
+            let is_from_console = row.get(2) == Some("t");
             let chain = [0, 1].into_iter().flat_map(|it| row.get(it)).flat_map(|it| it.split(','));
-            found.extend(chain.flat_map(|it| it.trim().parse()).map(|id| (id, at)));
+            for principal in chain.flat_map(|it| it.trim().parse()) {
+                found.push(LastQuery { principal, at, is_from_console });
+            }
         }
         Ok(found)
     }
+}
+
+/// The `application_name` of the console's connections to the lake.
+pub const CONSOLE_APPLICATION_NAME: &str = "writ console";
+
+/// A principal's latest query on the lake.
+#[derive(Debug, Clone)]
+pub struct LastQuery {
+    /// The principal that asked, or on whose behalf an agent asked.
+    pub principal: PrincipalId,
+    /// The time of the query.
+    pub at: Timestamp,
+    /// True if the console ran it for one of its pages.
+    pub is_from_console: bool,
 }
 
 /// Parses the row that describes one group of statements. A column that is missing or malformed

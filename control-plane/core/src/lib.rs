@@ -28,6 +28,7 @@ mod state;
 mod types;
 mod views;
 
+pub use crate::views::groups::warn_of_misspelt_groups;
 pub use command::fleet::SessionToEnd;
 pub use command::policy::PolicyCheck;
 pub use command::{Command, Submission};

@@ -1,4 +1,4 @@
-//! Adds a node to a control plane, as `writ cluster invite`, `join` and `promote` do.
+//! Adds a node to a control plane, as `writ join-token control-plane`, `join` and `promote` do.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -97,7 +97,7 @@ impl Authenticator {
             Credential::Machine(purpose) => {
                 let Some(proof) = verify_machine(purpose) else {
                     return Err(Status::permission_denied(
-                        "this call gives access to all keys; run `writ cluster backup` or `writ cluster invite` on a machine of the control plane",
+                        "this call gives access to all keys; run `writ cluster backup` or `writ join-token control-plane` on a machine of the control plane",
                     ));
                 };
                 Ok(RequestSender::Machine(proof))

@@ -1,7 +1,11 @@
 //! The rules that Writ ships.
 
+use writ_control_core::ControlState;
 use writ_control_core::monitoring::rules::DetectionSettings;
+use writ_model::database_reference::qualified_name;
+use writ_model::detection::Finding;
 use writ_model::detection::RuleFile;
+use writ_policy::declarations::read_declarations;
 
 macro_rules! rule_files {
     ($($name:literal),* $(,)?) => {
@@ -21,9 +25,38 @@ const BUILT_IN_RULES: &[(&str, &str)] = rule_files![
     "rewrite-check-failed",
     "sensitive-data-copied",
     "sensitive-data-exposed",
+    "service-held",
     "unusual-volume",
     "witness-failing",
 ];
+
+/// Drops the findings of `first-unmasked-access` about members of a group that is declared to see data in that database.
+pub(super) fn drop_declared_access(state: &ControlState, rule: &str, findings: &mut Vec<Finding>) {
+    if rule != "first-unmasked-access" || findings.is_empty() {
+        return;
+    }
+
+    let declarations = read_declarations(&state.policies);
+    findings.retain(|finding| {
+        let Finding {
+            subject: Some(reader),
+            environment: Some(environment),
+            database: Some(database),
+            ..
+        } = finding
+        else {
+            return true;
+        };
+        let names = [database.clone(), qualified_name(environment.as_str(), database)];
+
+        !declarations.iter().any(|(group, declaration)| {
+            let databases = &declaration.databases;
+            let is_in_scope =
+                databases.is_empty() || names.iter().any(|name| databases.contains(name));
+            is_in_scope && !declaration.sees.is_empty() && state.is_member(reader, &[group])
+        })
+    });
+}
 
 /// A rule in force, or a disabled one.
 pub(crate) struct ListedRule {

@@ -10,6 +10,7 @@ use writ_lake_client::LakeError;
 use writ_lake_client::detections::RunError;
 use writ_model::detection::{DetectionRule, Finding};
 
+use super::built_in::drop_declared_access;
 use super::lake::{LakeAccess, LakePosition, RuleQueue};
 use super::{Detector, LAKE_ALERTS, RuleStatus};
 
@@ -228,7 +229,9 @@ impl RuleTask {
         Ok(first)
     }
 
-    async fn report_run(&self, findings: Vec<Finding>, next_record: u64) -> Result<(), String> {
+    async fn report_run(&self, mut findings: Vec<Finding>, next_record: u64) -> Result<(), String> {
+        drop_declared_access(&self.detector.leader.state(), &self.rule.name, &mut findings);
+
         let before = self.update_status(|it| it.progress.clone());
         let mut progress = RuleProgress { next_record, runs: before.runs + 1, ..before };
         if !findings.is_empty() {
@@ -257,7 +260,9 @@ impl RuleTask {
                 "The rule {name} {}. Run `writ detections list` for details. The rule continues where it stopped once it works.",
                 error.summary()
             );
-            self.detector.report_problem(name, "Detection rule failed", summary).await;
+            self.detector
+                .report_problem(name, writ_model::detection::RULE_FAILED_TITLE, summary)
+                .await;
         }
     }
 }

@@ -35,6 +35,24 @@ impl std::ops::Deref for AdminRpcs {
     }
 }
 
+fn warn_of_misspelt_groups(
+    state: &writ_control_core::ControlState,
+    command: &Command,
+) -> Vec<String> {
+    let groups = match command {
+        Command::Identity(identity::IdentityCommand::AddPrincipal { principal }) => {
+            &principal.groups
+        }
+        Command::Identity(identity::IdentityCommand::SetGroups { groups, .. }) => groups,
+        _ => return Vec::new(),
+    };
+    writ_control_core::warn_of_misspelt_groups(
+        groups,
+        state.groups.iter(),
+        &writ_policy::with_default_pack(&state.policies),
+    )
+}
+
 #[tonic::async_trait]
 impl AdminService for AdminRpcs {
     /// Submits one administrative command for the caller. If the command needs a second
@@ -71,11 +89,11 @@ impl AdminService for AdminRpcs {
             _ => None,
         };
 
+        let mut next_steps = warn_of_misspelt_groups(&self.leader.state(), &command);
+
         let outcome = self.submit_or_request_approval(&caller, command, plan).await?;
-        Ok(Response::new(v1::SubmitReply {
-            next_steps: self.credential_rotation_reminders(&outcome, disabled_id.as_ref()),
-            ..outcome_to_submit_reply(&outcome)
-        }))
+        next_steps.extend(self.credential_rotation_reminders(&outcome, disabled_id.as_ref()));
+        Ok(Response::new(v1::SubmitReply { next_steps, ..outcome_to_submit_reply(&outcome) }))
     }
 
     async fn apply(

@@ -90,6 +90,8 @@ struct VotingDescription {
     cannot_vote_reason: String,
     /// The groups whose approval is needed next.
     waits_for: Vec<String>,
+    /// The reason why nobody can approve the request.
+    missing_approvers: String,
     /// A clause about the template that the request replaces.
     replacement_note: String,
 }
@@ -112,6 +114,7 @@ fn describe_voting(
     if let Err(refusal) = state.check_voter_eligible(&voter, at, approval) {
         voting.cannot_vote_reason = refusal.to_string();
     }
+    voting.missing_approvers = approval.describe_missing_approvers(state, at).unwrap_or_default();
     let approvers = state.valid_approvers(approval, at);
     if let Some((_, step)) = state.first_incomplete_step(&approval.request, &approvers) {
         voting.waits_for = to_strings(&step.approvers);
@@ -311,6 +314,7 @@ impl AdminHandler {
         v1::Approval {
             credential_holders,
             waits_for: voting.waits_for,
+            missing_approvers: voting.missing_approvers,
             access_ends_at_micros: membership.map_or(0, |membership| membership.until.0),
             summary: description,
             danger: summary::describe_danger(&request).unwrap_or_default(),

@@ -68,7 +68,7 @@ impl ClusterHandler {
         let state = self.leader.state();
         if joined_node_id(&outcome).is_some_and(|id| state.log.nodes.removed.contains(&id)) {
             return Err(Status::permission_denied(
-                "this node was removed; invite it again with `writ cluster invite`",
+                "this node was removed; invite it again with `writ join-token control-plane`",
             ));
         }
         Ok(outcome)

@@ -9,6 +9,7 @@ use writ_decision::replay::traffic::{
     GroupRemoval, RecordedTraffic, ReplayResult, StatementGroup, TrafficReplayer,
 };
 use writ_decision::replay::{DecisionChange, ReplayObstacle};
+use writ_lake_client::traffic::LastQuery;
 use writ_model::approval::access::RequestedAccess;
 use writ_model::approval::template::RULE_PREFIX;
 use writ_model::principal::lake_reach::{ENVIRONMENT_READER_PREFIX, READER_GROUPS};
@@ -37,7 +38,7 @@ pub(super) struct UsageInputs {
     pub(super) log: Arc<LogActivity>,
     pub(super) traffic: RecordedTraffic,
     /// The latest query of each principal on the lake.
-    pub(super) lake_queries: Vec<(PrincipalId, Timestamp)>,
+    pub(super) lake_queries: Vec<LastQuery>,
     /// The start of the examined period.
     pub(super) since: Timestamp,
 }
@@ -130,14 +131,17 @@ impl UsageInputs {
             self.examine_log(replayer.current_policies(), id, usage);
         }
 
-        // A query on the audit log counts as a use of every group that grants access to it.
-        for (id, queried_at) in &self.lake_queries {
-            let Some(usage) = members.get_mut(id) else { continue };
+        // A query on the audit log counts as a use of every group that grants access to it. Many pages of the console
+        // query it in passing, so those count only for the groups of auditors.
+        for LastQuery { principal, at, is_from_console } in &self.lake_queries {
+            let Some(usage) = members.get_mut(principal) else { continue };
             // The keys of `usage.since` are the member's groups that are under review.
             for group in usage.since.clone().keys() {
-                if self.grants_lake_access(group) {
+                let is_counted = !is_from_console
+                    || group.as_str().starts_with(writ_control_core::GROUP_AUDITORS);
+                if is_counted && self.grants_lake_access(group) {
                     let reason = "The member queried the audit log.".to_owned();
-                    usage.record(group, *queried_at, Some((Need::Needed, reason)));
+                    usage.record(group, *at, Some((Need::Needed, reason)));
                 }
             }
         }

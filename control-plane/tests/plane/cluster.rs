@@ -73,7 +73,7 @@ impl Clients {
     }
 
     /// Initializes the empty directory `dir` for a new node that will listen on `port`. Equivalent
-    /// to `writ cluster invite` on the node `first`, followed by `writ cluster join`.
+    /// to `writ join-token control-plane` on the node `first`, followed by `writ cluster join`.
     pub(crate) async fn join(&self, first: &str, its: &Path, dir: &Path, port: u16) -> u64 {
         let (joining, _, reply) = self.request_join(first, its, dir, port).await.expect("let in");
         joining.save_keys_and_identity(&reply).expect("settled")

@@ -1,23 +1,83 @@
 //! The refusals of statements for which masks would leak data (E3) or give a wrong answer (E10).
 
+use writ_model::approval::access::RequestedAccess;
 use writ_model::mask::MaskMisuse;
-use writ_model::{ColumnRef, Decision, Denial};
-use writ_policy::PolicySubject;
-use writ_policy::session::builtin_denial;
+use writ_model::{ColumnMasks, ColumnRef, Decision, Denial, DurationMs, PrincipalKind, Verdict};
+use writ_policy::session::{PolicyContext, builtin_denial};
+use writ_policy::{ColumnSensitivity, PolicySubject};
 
 /// The rule that the refusal of a computation names.
 const MASKED_COMPUTATION_RULE: &str = "masked-computation";
+/// The rule that the refusal of a statement that cannot be masked names.
+const UNMASKABLE_RULE: &str = "unmaskable";
+/// The duration that a hint suggests for temporary access, unless the rule allows less.
+const SUGGESTED_ACCESS_DURATION: DurationMs = DurationMs::from_seconds(60 * 60);
 
-/// The way to the real values under the default pack.
-pub const DEFAULT_ACCESS_HINT: &str = "request unmasked access, for example: writ access request --group pii-readers --for 1h --reason TEXT";
-
-/// Returns the denial of a statement that cannot be masked.
-#[must_use]
-pub fn unmaskable_denial() -> Denial {
-    Denial {
+/// Turns `decision` into the refusal of a statement that cannot be masked.
+pub fn refuse_unmaskable(decision: &mut Decision) {
+    decision.rules.extend(UNMASKABLE_RULE.parse().ok());
+    decision.verdict = Verdict::Deny(Denial {
         reason: "the statement uses masked columns in a way that cannot be masked safely".into(),
         next_step: "leave those columns out, or ask an administrator for unmasked access".into(),
+    });
+}
+
+/// Says how the principal gets the real values of a statement's sensitive `columns`. `can_run` tells whether the
+/// statement runs under other masks.
+pub fn describe_way_to_access(
+    policy: &PolicyContext<'_>,
+    columns: &[ColumnSensitivity],
+    can_run: impl Fn(&ColumnMasks) -> bool,
+) -> String {
+    if let Some(RequestedAccess { group, duration, .. }) =
+        find_access_that_helps(policy, columns, can_run)
+    {
+        let duration = match duration.0 / 1_000 {
+            _ if duration >= SUGGESTED_ACCESS_DURATION => "1h".to_owned(),
+            seconds => format!("{seconds}s"),
+        };
+        return format!(
+            "request access: writ access request --group {group} --for {duration} --reason TEXT"
+        );
     }
+
+    let id = &policy.subject.actor.principal.id;
+    match id.kind() {
+        PrincipalKind::User => {
+            "ask an administrator for access, for another mask, or to declare a reporting view safe"
+                .to_owned()
+        }
+        PrincipalKind::Service => {
+            format!("ask an administrator to declare what {id} sees, or another mask for it")
+        }
+        PrincipalKind::Agent => "ask the person you act for to run the statement".to_owned(),
+    }
+}
+
+/// Returns access that the principal may request, and with which the statement runs. If there are several groups, it is
+/// the one that leaves the most columns masked.
+fn find_access_that_helps(
+    policy: &PolicyContext<'_>,
+    columns: &[ColumnSensitivity],
+    can_run: impl Fn(&ColumnMasks) -> bool,
+) -> Option<RequestedAccess> {
+    let PolicyContext { policies, subject, context, .. } = *policy;
+    let amr = Vec::from_iter(context.authentication.iter().flat_map(|login| login.amr.clone()));
+    let offers = policies.access_offers(&subject.actor.principal, [].iter(), context.now, &amr);
+
+    let mut candidates = Vec::new();
+    for (access, _) in offers.into_iter().filter(|(access, _)| !access.emergency) {
+        let mut member = subject.actor.clone();
+        member.principal.groups.insert(access.group.clone());
+        let as_member = PolicySubject { actor: &member, ..subject };
+
+        if let Ok(masks) = policies.masks(&as_member, context, columns)
+            && can_run(&masks)
+        {
+            candidates.push((masks.iter().count(), access));
+        }
+    }
+    candidates.into_iter().max_by_key(|(masked_count, _)| *masked_count).map(|(_, access)| access)
 }
 
 /// Returns the refusal of a statement that computes on the mask of `column`. `access_hint` says how to get its real values.

@@ -9,7 +9,7 @@ use writ_policy::{ColumnSensitivity, RequestContext};
 pub const MISSING_FEATURE_RULE: &str = "engine.unsupported";
 
 /// The next step after such a refusal.
-pub const MISSING_FEATURE_HINT: &str = "ask a policy author to limit that rule to PostgreSQL databases, with context.engine == \"postgresql\"";
+pub const MISSING_FEATURE_HINT: &str = "ask an administrator to limit that rule to PostgreSQL databases, with context.engine == \"postgresql\"";
 
 /// Returns a refusal if `decision` would skip a rule, because Writ lacks a feature for this engine.
 #[must_use]

@@ -183,10 +183,24 @@ pub struct Decision {
     pub verdict: Verdict,
     /// The determining rules; never empty for a deny or a hold.
     pub rules: Vec<RuleId>,
+    /// Those of `rules` that only permit. They do not explain a refusal or a hold.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub permits: Vec<RuleId>,
     /// The epoch of the policies, identities, masks and classifications used.
     pub epoch: Epoch,
     /// True if the intent record must be durable before the statement is forwarded (E6).
     pub strict: bool,
     /// The limits to enforce while the statement runs.
     pub limits: Limits,
+}
+
+impl Decision {
+    /// Returns the rules that a client is told of. For a refusal or a hold, these are the rules that caused it.
+    #[must_use]
+    pub fn deciding_rules(&self) -> Vec<&str> {
+        let is_cause =
+            |rule: &&RuleId| self.verdict != Verdict::Allow && !self.permits.contains(rule);
+        let causes = Vec::from_iter(self.rules.iter().filter(is_cause).map(RuleId::as_str));
+        if causes.is_empty() { self.rules.iter().map(RuleId::as_str).collect() } else { causes }
+    }
 }

@@ -273,7 +273,7 @@ fn groups_named_in_rules(rules: &[&CompiledRule]) -> Vec<GroupName> {
 fn no_approvers_denial() -> Denial {
     Denial {
         reason: "the rule names no approvers".to_owned(),
-        next_step: "ask a policy author to correct it".to_owned(),
+        next_step: "ask an administrator to correct it".to_owned(),
     }
 }
 
@@ -296,7 +296,7 @@ fn permitting_rules<'p>(
             return Err(Denial {
                 reason: format!("no rule lets {} request {what}", requester.id),
                 next_step: format!(
-                    "check the {resource}'s name, or ask a policy author for a rule"
+                    "check the {resource}'s name, or ask an administrator for a rule"
                 ),
             });
         }

@@ -112,6 +112,7 @@ fn format_problems(problems: &[PolicyProblem]) -> String {
 #[derive(Debug, Clone)]
 pub(crate) struct CompiledRule {
     pub(crate) id: RuleId,
+    pub(crate) is_permit: bool,
     pub(crate) reason: Option<String>,
     pub(crate) next_step: Option<String>,
     pub(crate) hold: Option<RuleHold>,
@@ -527,6 +528,7 @@ fn compile_rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
     };
 
     Ok(CompiledRule {
+        is_permit: policy.effect() == Effect::Permit,
         limits: RuleLimits::from_policy(policy)?,
         session: session_terms::parse_session_terms(policy)?,
         redact_record,

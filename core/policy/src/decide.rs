@@ -27,6 +27,7 @@ use crate::limits::RuleLimits;
 #[derive(Default)]
 pub(crate) struct DecisionBuilder {
     rules: BTreeSet<RuleId>,
+    permits: BTreeSet<RuleId>,
     holds: Vec<RuleHold>,
     strict: bool,
     limits: Limits,
@@ -229,7 +230,7 @@ impl Policies {
         };
         let check_result = prepare_and_run_checks();
 
-        let DecisionBuilder { mut rules, holds, strict, limits, .. } = tally;
+        let DecisionBuilder { mut rules, permits, holds, strict, limits, .. } = tally;
         let verdict = match check_result {
             Ok(()) => match holds::combine_holds(holds, &subject.database.owner, facts) {
                 Ok(None) => Verdict::Allow,
@@ -247,6 +248,7 @@ impl Policies {
         let strict = strict || matches!(verdict, Verdict::Hold(_));
         Decision {
             verdict,
+            permits: permits.intersection(&rules).cloned().collect(),
             rules: rules.into_iter().collect(),
             epoch: subject.epoch,
             strict,
@@ -632,5 +634,6 @@ pub(crate) fn record_matched_rules(rules: &[&CompiledRule], tally: &mut Decision
         }
     }
     tally.rules.extend(rules.iter().map(|r| r.id.clone()));
+    tally.permits.extend(rules.iter().filter(|r| r.is_permit).map(|r| r.id.clone()));
     tally.strict |= rules.iter().any(|r| r.strict);
 }

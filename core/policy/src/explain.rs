@@ -17,12 +17,14 @@ pub(crate) struct PolicyDenial {
 
 pub(crate) fn denial_from_forbid_rules(rules: &[&CompiledRule]) -> PolicyDenial {
     let ids: BTreeSet<RuleId> = rules.iter().map(|r| r.id.clone()).collect();
+    let names = Vec::from_iter(ids.iter().map(RuleId::as_str));
     let first =
         |pick: fn(&CompiledRule) -> Option<&String>| rules.iter().find_map(|r| pick(r)).cloned();
     let denial = Denial {
-        reason: first(|r| r.reason.as_ref()).unwrap_or_else(|| "a policy forbids it".to_owned()),
+        reason: first(|r| r.reason.as_ref())
+            .unwrap_or_else(|| format!("the rule {} forbids this request", names.join(" and "))),
         next_step: first(|r| r.next_step.as_ref())
-            .unwrap_or_else(|| "ask a policy author about the named rule".to_owned()),
+            .unwrap_or_else(|| "ask an administrator about the named rule".to_owned()),
     };
     PolicyDenial { rules: ids, denial }
 }
@@ -53,14 +55,14 @@ pub(crate) fn no_permit_denial(
             builtin_denial(
                 "closed.administer",
                 format!("no policy permits {} through the gateway", kind_names.join(", ")),
-                "ask a policy author to permit Action::\"Administer\" for this case",
+                "ask an administrator to permit Action::\"Administer\" for this case",
             )
         }
         "Define" if has_unknown_schema => builtin_denial(
             "closed.define",
             "no policy permits Define here, and the object's schema could not be determined"
                 .to_owned(),
-            "schema-qualify the object's name and send the statement by itself, or ask a policy author",
+            "schema-qualify the object's name and send the statement by itself, or ask an administrator",
         ),
         "Connect" => builtin_denial(
             "closed.connect",
@@ -70,7 +72,7 @@ pub(crate) fn no_permit_denial(
         _ => builtin_denial(
             &format!("closed.{}", action.to_ascii_lowercase()),
             format!("no policy permits {action} on {resource}"),
-            "ask a policy author to permit it",
+            "ask an administrator to permit it",
         ),
     }
 }
@@ -150,7 +152,7 @@ fn explain_opaque_reason(why: &OpaqueReason) -> (String, &'static str) {
         ),
         OpaqueReason::StoredCode(_) => (
             format!("the statement stores or changes code: {detail}"),
-            "ask a policy author to permit Action::\"RunOpaque\" for \"stored_code\"",
+            "ask an administrator to permit Action::\"RunOpaque\" for \"stored_code\"",
         ),
         OpaqueReason::Session(_) => (
             format!("the session's state is not known: {detail}"),
@@ -165,11 +167,11 @@ fn explain_untrusted_code(detail: &str) -> (String, &'static str) {
             format!(
                 "code attached to {table} may resolve names to unintended objects in this session"
             ),
-            "use the default search_path and no temporary tables, or ask a policy author to permit Action::\"RunOpaque\" for it",
+            "use the default search_path and no temporary tables, or ask an administrator to permit Action::\"RunOpaque\" for it",
         ),
         None => (
             format!("function {detail} is not known to be harmless"),
-            "leave the function out, or ask a policy author to permit Action::\"Call\" on it",
+            "leave the function out, or ask an administrator to permit Action::\"Call\" on it",
         ),
     }
 }
@@ -178,7 +180,7 @@ pub(crate) fn evaluation_error_denial(rule: Option<RuleId>, error: &str) -> Poli
     let PolicyDenial { mut rules, denial } = builtin_denial(
         crate::EVALUATION_ERROR_RULE,
         format!("a policy could not be evaluated, so the request is denied: {error}"),
-        "ask a policy author to correct the named rule",
+        "ask an administrator to correct the named rule",
     );
     rules.extend(rule);
     PolicyDenial { rules, denial }

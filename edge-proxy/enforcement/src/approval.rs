@@ -190,6 +190,8 @@ pub enum ApprovalUpdate {
         /// The time until the request expires.
         expires: DurationMs,
     },
+    /// Nobody can approve the pending request, for this reason.
+    LacksApprovers(String),
     /// This earlier approval covers the statement, so the grant may be used.
     Covered(ApprovalId),
     /// The request was not decided immediately. A session that blocks other sessions stops waiting.
@@ -237,4 +239,6 @@ pub struct RequestDetails {
     pub link: Option<String>,
     /// The denial of the previous request for the same statement, such as "apr-1 was denied by user:dora: too broad".
     pub earlier_denial: Option<String>,
+    /// The reason why nobody can approve it, and what to do about that.
+    pub missing_approvers: Option<String>,
 }

@@ -62,7 +62,7 @@ impl DiagnosticMessage {
     /// Adds the rules and the epoch of a decision, and its approval request.
     #[must_use]
     pub fn with_decision(self, decision: &StatementDecision, request: Option<&ApprovalId>) -> Self {
-        self.with_rules(decision.joined_rule_ids(), request, decision.policy.epoch)
+        self.with_rules(decision.policy.deciding_rules().join(","), request, decision.policy.epoch)
     }
 
     /// Like [`Self::with_decision`], but names `rules` in place of the decision's own.

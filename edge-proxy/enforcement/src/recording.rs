@@ -176,7 +176,7 @@ impl<D> RunningStatement<D> {
             self.refusal = Some(Box::new(DiagnosticMessage::error(
                 writ_model::sqlstate::CANCELLED,
                 "canceling statement due to statement timeout",
-                "split the work into shorter statements, or ask a policy author to raise @statement_timeout",
+                "split the work into shorter statements, or ask an administrator to raise @statement_timeout",
             )));
         }
     }

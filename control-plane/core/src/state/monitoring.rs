@@ -1,7 +1,7 @@
 //! Looks up alerts, and who may close them or search the disclosure index.
 
 use writ_model::principal::lake_reach::ENVIRONMENT_READER_PREFIX;
-use writ_model::{DurationMs, EnvironmentName, PrincipalId, Timestamp};
+use writ_model::{DurationMs, EnvironmentName, PrincipalId, PrincipalKind, Timestamp};
 
 use super::ControlState;
 use super::callers::require_group_member;
@@ -39,9 +39,14 @@ impl ControlState {
         if alert.finding.involved.contains(id) {
             return refused("the alert is about you; ask another administrator or an auditor");
         }
-        match alert.finding.involved.iter().find(|it| is_same(it)) {
+
+        // Without the two-administrator rule, the only administrator holds the credentials of every service.
+        let is_exempt = |other: &PrincipalId| {
+            other.kind() == PrincipalKind::Service && !self.needs_two_administrators()
+        };
+        match alert.finding.involved.iter().find(|it| is_same(it) && !is_exempt(it)) {
             Some(other) => refused(&format!(
-                "the alert is about {other}, and one person could be acting as both of you; ask another administrator or an auditor"
+                "the alert is about {other}, whose credentials you may have held; ask another administrator or an auditor"
             )),
             None => Ok(()),
         }

@@ -2,5 +2,6 @@
 
 pub mod approvals;
 mod config;
+pub(crate) mod groups;
 pub mod notifications;
 pub mod scim;

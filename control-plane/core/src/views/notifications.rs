@@ -5,7 +5,7 @@
 use serde::Serialize;
 use writ_model::detection::Severity;
 use writ_model::text::pluralize;
-use writ_model::{ApprovalId, EdgeId, EnvironmentName, GroupName, Timestamp};
+use writ_model::{ApprovalId, EdgeId, EnvironmentName, GroupName, PrincipalKind, Timestamp};
 
 use super::approvals::{describe_request, principal_label};
 use crate::event::{Event, EventEnvelope};
@@ -34,6 +34,8 @@ pub struct NotificationFacts {
     pub on_behalf_of: Vec<writ_model::PrincipalId>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub approvers: Vec<GroupName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<GroupName>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decision: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -403,7 +405,7 @@ impl ChannelFilter {
             return true;
         }
         let Self { environments, groups, events } = self;
-        let NotificationFacts { environment, approvers, .. } = &message.facts;
+        let NotificationFacts { environment, approvers, owner, .. } = &message.facts;
         // An emergency also needs an approver, and a request or an alert without an environment applies in every environment.
         let is_emergency = message.kind == NotificationKind::EmergencyAccess;
         let is_everywhere =
@@ -414,7 +416,7 @@ impl ChannelFilter {
             && (environments.is_empty()
                 || is_everywhere
                 || environment.iter().any(|it| environments.contains(it)))
-            && (groups.is_empty() || approvers.iter().any(|it| groups.contains(it)))
+            && (groups.is_empty() || approvers.iter().chain(owner).any(|it| groups.contains(it)))
     }
 }
 
@@ -429,6 +431,11 @@ fn request_facts(request: &ApprovalRequest) -> NotificationFacts {
     if request.has_statement() || request.deployment().is_some() {
         facts.environment = Some(request.environment.clone());
         facts.database = Some(request.database.to_string());
+    }
+
+    // Nobody watches a service wait, so the group that owns the database is told too.
+    if request.has_statement() && request.principal.kind() == PrincipalKind::Service {
+        facts.owner = request.database_owner.parse().ok();
     }
     facts
 }

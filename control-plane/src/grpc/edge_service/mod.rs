@@ -336,10 +336,12 @@ impl EdgeService for EdgeHandler {
         };
 
         let preceding_denial = state.find_preceding_denial(approval);
+        let missing_approvers = approval.describe_missing_approvers(&state, self.leader.log_time());
         Ok(Response::new(v1::ApprovalTicket {
             id: approval.id.to_string(),
             expires_at_micros: approval.expires_at.0,
             is_granted,
+            missing_approvers: missing_approvers.unwrap_or_default(),
             link: convert_approvals::approval_link(self.console_url.as_deref(), approval),
             denied_before: preceding_denial.map(convert_approvals::denial_to_proto),
         }))

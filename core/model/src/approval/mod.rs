@@ -134,6 +134,26 @@ pub fn settings_last(text: &str) -> String {
     }
 }
 
+/// Returns a request's SQL for a list: [`settings_last`], without a simple block comment at the start. Tools such as
+/// dbt put a long one there.
+#[must_use]
+pub fn statement_preview(text: &str) -> String {
+    let sql = settings_last(text);
+    let parts = sql.trim_start().strip_prefix("/*").and_then(|rest| rest.split_once("*/"));
+
+    // Comments can nest, and then the first `*/` does not end the outer one. MySQL runs `/*!` and `/*M!`.
+    let is_simple = |comment: &str| {
+        !comment.contains("/*")
+            && !comment.ends_with('/')
+            && !comment.starts_with('!')
+            && !comment.starts_with("M!")
+    };
+    match parts {
+        Some((comment, statement)) if is_simple(comment) => statement.trim_start().to_owned(),
+        _ => sql,
+    }
+}
+
 /// Returns the texts of the comments at the start of a request's SQL, without the empty ones.
 #[must_use]
 pub fn leading_comments(text: &str) -> Vec<String> {

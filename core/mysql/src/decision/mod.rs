@@ -8,7 +8,9 @@ use std::sync::Arc;
 use writ_decision::SensitiveColumns;
 use writ_decision::deployment::{UnapprovedEffects, hold_unapproved_effects};
 use writ_decision::flows::{FlowContext, SessionFlowState, StatementFlows, hold_exposures};
-use writ_decision::mask_refusals::{DEFAULT_ACCESS_HINT, computation_refusal, unmaskable_denial};
+use writ_decision::mask_refusals::{
+    computation_refusal, describe_way_to_access, refuse_unmaskable,
+};
 use writ_decision::missing_features::missing_feature_refusal;
 use writ_decision::observe::apply_observe_mode;
 use writ_decision::opaque::{
@@ -149,7 +151,7 @@ impl MysqlRequest<'_> {
         } else if analysis.is_unmaskable {
             // The statement could show the real values of masked columns, which no policy can
             // permit (E3).
-            Arc::make_mut(&mut decision).verdict = Verdict::Deny(unmaskable_denial());
+            refuse_unmaskable(Arc::make_mut(&mut decision));
         } else if let Some(column) = forbidden_computation {
             let of_table = self.masks.masks_of_relation(&column.schema, &column.relation);
             let mask = of_table.and_then(|masks| masks.get(&column.column));
@@ -160,12 +162,8 @@ impl MysqlRequest<'_> {
                 MaskMisuse::Constant if stores_rows => MaskMisuse::Stored,
                 misuse => misuse,
             };
-            decision = Arc::new(computation_refusal(
-                &self.policy.subject,
-                column,
-                misuse,
-                DEFAULT_ACCESS_HINT,
-            ));
+            let hint = self.describe_way_to_real_values(text, &analysis.facts);
+            decision = Arc::new(computation_refusal(&self.policy.subject, column, misuse, &hint));
         }
 
         // A deployment's statement can still be held for approval. `data_check` is then an optional
@@ -174,6 +172,15 @@ impl MysqlRequest<'_> {
         let flows = self.follow_tags(&analysis, &mut decision);
         self.make_owners_view_independent(&mut analysis);
         MysqlOutcome { analysis, decision, sqlstate: error_code, data_check, flows }
+    }
+
+    fn describe_way_to_real_values(&self, text: &[u8], facts: &StatementFacts) -> String {
+        let used_columns = self.database.sensitive.used_by_statement(facts);
+        describe_way_to_access(&self.policy, &used_columns, |masks| {
+            let analysis = crate::analyze(text, &self.database.catalog, self.names, masks);
+            !analysis.is_unmaskable
+                && analysis.computed_on.iter().all(|it| masks.may_compute_on_mask(it))
+        })
     }
 
     /// Makes a masked owner's new view use the privileges of its reader. The owner's account is dropped when its masks change.
@@ -454,7 +461,7 @@ fn reword_for_stored_code(facts: &StatementFacts, decision: &mut Decision) {
     } else {
         return;
     }
-    denial.next_step = "ask a policy author to permit Action::\"Call\" on it".to_owned();
+    denial.next_step = "ask an administrator to permit Action::\"Call\" on it".to_owned();
 }
 
 fn masking_obstacle(facts: &StatementFacts) -> Option<&OpaqueReason> {

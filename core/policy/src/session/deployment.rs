@@ -29,6 +29,7 @@ pub fn deployment_decision(facts: &StatementFacts, epoch: Epoch) -> Option<Decis
     is_parsed.then(|| Decision {
         verdict: Verdict::Allow,
         rules: APPROVED_RULE.parse().into_iter().collect(),
+        permits: Vec::new(),
         epoch,
         strict: facts.needs_strict_audit(),
         limits: Limits::default(),

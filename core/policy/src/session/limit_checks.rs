@@ -33,7 +33,7 @@ pub(crate) fn session_limit_denial(
     uncounted.then(|| {
         let denial = Denial {
             reason: "the number of rows that a statement may change is limited, but Writ cannot count this statement's changes before they commit, or cannot undo them".into(),
-            next_step: "use INSERT, UPDATE or DELETE, or ask a policy author for a rule with @max_rows_affected(\"unlimited\")".into(),
+            next_step: "use INSERT, UPDATE or DELETE, or ask an administrator for a rule with @max_rows_affected(\"unlimited\")".into(),
         };
         (BOUNDED_CHANGES_RULE, denial)
     })
@@ -65,7 +65,7 @@ fn owner_refusal(facts: &StatementFacts, owned: &BTreeSet<String>) -> Option<Den
         reason: format!(
             "this session is read-only by policy, except in {schemas}, and the statement can have an effect elsewhere"
         ),
-        next_step: format!("change only tables and views in {schemas}, or ask a policy author"),
+        next_step: format!("change only tables and views in {schemas}, or ask an administrator"),
     })
 }
 
@@ -108,7 +108,7 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
         if kind.is_modifying() || *kind == StatementKind::SetRole {
             return denial(
                 format!("this session is read-only by policy: {} is not allowed", kind.as_str()),
-                "connect as a principal that may write, or ask a policy author",
+                "connect as a principal that may write, or ask an administrator",
             );
         }
     }
@@ -119,7 +119,7 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
     if !facts.writes.is_empty() || finishes_prepared_transaction {
         return denial(
             "this session is read-only by policy, and the statement changes rows".into(),
-            "connect as a principal that may write, or ask a policy author",
+            "connect as a principal that may write, or ask an administrator",
         );
     }
 

@@ -159,6 +159,7 @@ pub fn builtin_denial(rule: &str, denial: Denial, epoch: Epoch) -> Decision {
     Decision {
         verdict: Verdict::Deny(denial),
         rules: rule.parse::<RuleId>().into_iter().collect(),
+        permits: Vec::new(),
         epoch,
         strict: true,
         limits: Limits::default(),

@@ -48,11 +48,11 @@ fn each_way_to_name_a_column_forbids_that_column_only() {
             r#"forbid (principal, action == Action::"Read", resource) when {{ {condition} }};"#
         ));
         let refused = decide(&policies, &dana(), "prod", &select(&["id", "ssn"]));
-        assert_eq!(
-            reason(&refused),
-            "a policy forbids it (column public.customers.ssn)",
-            "{condition}"
+        let expected = format!(
+            "the rule {} forbids this request (column public.customers.ssn)",
+            refused.rules[0]
         );
+        assert_eq!(reason(&refused), expected, "{condition}");
         assert_eq!(verdict(&policies, &dana(), &select(&["id", "email"])), "allow", "{condition}");
         assert_eq!(verdict(&policies, &dana(), &update("ssn")), "allow", "{condition}");
     }

@@ -1,12 +1,8 @@
 //! Refuses a computation on a mask if its result would be a plausible wrong answer (E10).
 
-use writ_decision::mask_refusals::computation_refusal;
+use writ_decision::mask_refusals::{computation_refusal, describe_way_to_access};
 use writ_model::mask::MaskMisuse;
-use writ_model::{
-    ColumnMasks, ColumnRef, GroupName, OpaqueReason, StatementFacts, Verdict, sqlstate,
-};
-use writ_policy::PolicySubject;
-use writ_policy::session::PolicyContext;
+use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, StatementFacts, Verdict, sqlstate};
 
 use super::request::{DecisionOutcome, DecisionRequest};
 use crate::{Analysis, MaskComputation};
@@ -47,15 +43,11 @@ pub(crate) fn computation_denial(
         return DecisionOutcome::new(facts, decision, code);
     }
 
-    let mut access_hint = match find_group_that_allows(request, analysis) {
-        Some(group) => {
-            format!("request access: writ access request --group {group} --for 1h --reason TEXT")
-        }
-        None => {
-            "ask an administrator for access, for another mask, or to declare a reporting view safe"
-                .to_owned()
-        }
-    };
+    let used_columns = request.sensitive.used_by_statement(analysis.facts());
+    let mut access_hint = describe_way_to_access(&request.policy, &used_columns, |masks| {
+        let rewrite = analysis.rewrite_with_findings(request.catalog, request.names, masks);
+        rewrite.is_ok_and(|it| first_forbidden_column(&it.mask_uses.computations, masks).is_none())
+    });
     if request.masks.may_match_real_values(column) {
         let name = &column.column;
         access_hint = format!(
@@ -64,31 +56,4 @@ pub(crate) fn computation_denial(
     }
     let refusal = computation_refusal(&request.policy.subject, column, misuse, &access_hint);
     DecisionOutcome::new(facts, refusal, sqlstate::REFUSED)
-}
-
-/// Returns a group that the principal may request, and whose members can run the statement. If there are several, it is
-/// the one that leaves the most columns masked.
-fn find_group_that_allows(request: &DecisionRequest<'_>, analysis: &Analysis) -> Option<GroupName> {
-    let PolicyContext { policies, subject, context, .. } = request.policy;
-    let amr =
-        context.authentication.as_ref().map(|login| Vec::from_iter(login.amr.iter().cloned()));
-    let user = &subject.actor.principal;
-    let offers = policies.access_offers(user, [].iter(), context.now, &amr.unwrap_or_default());
-    let used_columns = request.sensitive.used_by_statement(analysis.facts());
-
-    let mut candidates = Vec::new();
-    for (access, _) in offers.into_iter().filter(|(access, _)| !access.emergency) {
-        let mut member = subject.actor.clone();
-        member.principal.groups.insert(access.group.clone());
-        let as_member = PolicySubject { actor: &member, ..subject };
-        let Ok(masks) = policies.masks(&as_member, context, &used_columns) else { continue };
-
-        let rewrite = analysis.rewrite_with_findings(request.catalog, request.names, &masks);
-        if rewrite
-            .is_ok_and(|it| first_forbidden_column(&it.mask_uses.computations, &masks).is_none())
-        {
-            candidates.push((masks.iter().count(), access.group));
-        }
-    }
-    candidates.into_iter().max().map(|(_, group)| group)
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_decision::flows::{FlowContext, SessionFlowState, StatementFlows, hold_exposures};
-use writ_decision::mask_refusals::unmaskable_denial;
+use writ_decision::mask_refusals::refuse_unmaskable;
 use writ_decision::opaque::OPAQUE_DENIAL_RULE;
 use writ_decision::rare_sql::{self, RARE_SQL_RULE, REWRITE_CHECK_RULE};
 use writ_decision::{ClassifiedCatalog, SensitiveColumns, observe, wrong_analysis};
@@ -500,7 +500,7 @@ impl DecisionRequest<'_> {
             outcome.refuse_rare_sql(analysis);
         }
         if !matches!(outcome.decision.verdict, Verdict::Deny(_)) {
-            outcome.decision.verdict = Verdict::Deny(unmaskable_denial());
+            refuse_unmaskable(&mut outcome.decision);
         }
         outcome
     }

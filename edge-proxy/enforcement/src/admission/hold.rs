@@ -171,6 +171,9 @@ impl<D: EngineDecision> HeldStatement<D> {
                     HoldKind::Retry | HoldKind::Claim | HoldKind::Waiting => HoldStage::Waiting,
                 };
             }
+            (HoldStage::Waiting, ApprovalUpdate::LacksApprovers(reason)) => {
+                notice = Some(DiagnosticMessage::notice(reason, "to give up: cancel (Ctrl-C)"));
+            }
             // The request was not decided at once. A `Retry` statement cannot wait, so it fails now
             // and the client runs it again after the approval.
             (HoldStage::Waiting, ApprovalUpdate::NotAtOnce) if self.kind == HoldKind::Retry => {

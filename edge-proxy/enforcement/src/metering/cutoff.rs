@@ -91,7 +91,7 @@ fn limit_reached_error(
     next: &str,
     decision: &StatementDecision,
 ) -> DiagnosticMessage {
-    let hint = format!("{next}, or ask a policy author about the named rules");
+    let hint = format!("{next}, or ask an administrator about the named rules");
     let message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
     message.with_decision(decision, None)
 }

@@ -77,4 +77,7 @@ pub(super) fn explain_retry(
         Some(denial) => format!("this is a new request, because {denial}"),
         None => format!("run it again, unchanged, once it is approved. Reason: {}", terms.reason),
     };
+    if let Some(reason) = details.and_then(|details| details.missing_approvers.as_ref()) {
+        error.hint.clone_from(reason);
+    }
 }

@@ -76,12 +76,23 @@ impl ApprovalNotifier {
         let _ = self.events.send(SessionEvent::Approval(self.number, news));
     }
 
-    /// Reports a new request. The details of `ticket` arrive first, so that the session has them when it answers.
-    fn announce(&self, id: ApprovalId, expires: DurationMs, ticket: Option<v1::ApprovalTicket>) {
-        if let Some(ticket) = ticket {
+    /// Reports a new request. For one that `runs_later`, the details of `ticket` arrive first, so that the session has them when it answers.
+    fn announce(
+        &self,
+        id: ApprovalId,
+        expires: DurationMs,
+        ticket: v1::ApprovalTicket,
+        runs_later: bool,
+    ) {
+        let missing_approvers = ticket.missing_approvers.clone();
+        if runs_later {
             self.describe(ticket);
         }
+
         self.notify(ApprovalUpdate::Pending { id, expires });
+        if !missing_approvers.is_empty() {
+            self.notify(ApprovalUpdate::LacksApprovers(missing_approvers));
+        }
     }
 
     fn describe(&self, ticket: v1::ApprovalTicket) {
@@ -90,7 +101,8 @@ impl ApprovalNotifier {
             ApprovalProgress::Nothing | ApprovalProgress::Granted | ApprovalProgress::Used => None,
         });
         let link = Some(ticket.link).filter(|it| !it.is_empty());
-        let details = RequestDetails { id: ticket.id, link, earlier_denial };
+        let missing_approvers = Some(ticket.missing_approvers).filter(|it| !it.is_empty());
+        let details = RequestDetails { id: ticket.id, link, earlier_denial, missing_approvers };
         self.events.reply(EffectReply::RequestDetails(Box::new(details)));
     }
 }
@@ -344,8 +356,7 @@ impl ApprovalClient {
         if granted {
             notifier.notify(ApprovalUpdate::Covered(id.clone()));
         } else {
-            let details = runs_later.then_some(ticket);
-            notifier.announce(id.clone(), expires, details);
+            notifier.announce(id.clone(), expires, ticket, runs_later);
         }
         Ok((WatchedApproval { id, key, granted, is_for_exposure, states: None }, expires))
     }

@@ -305,6 +305,7 @@ impl WordGate {
                 policy: Arc::new(Decision {
                     verdict,
                     rules: vec![self.behavior.rule.parse().expect("rule")],
+                    permits: Vec::new(),
                     epoch: Epoch(self.epoch),
                     strict: word.starts_with("strict") || word == "hold",
                     limits: self.limits.clone(),

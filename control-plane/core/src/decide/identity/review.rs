@@ -53,7 +53,7 @@ pub(super) fn decide_access_review(
         let is_as_shown = principal.groups == *groups && principal.on_behalf_of == *on_behalf_of;
         if principal.disabled || !is_as_shown {
             return Err(Refusal::Conflict(format!(
-                "{id} has changed since it was shown; review it again with `writ identities review`"
+                "{id} has changed since it was shown; review it again with `writ reviews accounts`"
             )));
         }
     }

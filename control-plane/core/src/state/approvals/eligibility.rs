@@ -68,6 +68,40 @@ impl ControlState {
     }
 }
 
+impl Approval {
+    /// Returns a sentence if too few people are eligible to approve this pending request, with what to do about it.
+    #[must_use]
+    pub fn describe_missing_approvers(
+        &self,
+        state: &ControlState,
+        at: Timestamp,
+    ) -> Option<String> {
+        let requester = &self.request.principal;
+        let step = self.request.steps().into_iter().find(|step| {
+            let eligible = state.principals.values().filter(|principal| {
+                principal.groups.iter().any(|group| step.approvers.contains(group))
+                    && check_approver_eligible(state, &principal.id, at, self).is_ok()
+            });
+            eligible.take(step.quorum as usize).count() < step.quorum as usize
+        })?;
+
+        let mut text = format!(
+            "nobody can approve this request now: it needs {}, independent of the requester. An administrator adds an \
+             approver with `writ identities groups`",
+            step.describe()
+        );
+        if state.has_unconfirmed_key(requester, at) {
+            text += &format!(
+                ". The inviter of {requester} counts only after the login key is confirmed: `writ identities confirm --help`"
+            );
+        }
+        if self.request.deployment().is_some() {
+            text += ". A service that owns the schema can migrate it without an approval";
+        }
+        Some(text)
+    }
+}
+
 fn approver_group_names(step: &ApprovalStep) -> Vec<&str> {
     step.approvers.iter().map(|group| group.as_str()).collect()
 }
@@ -104,7 +138,7 @@ pub(crate) fn require_eligible_voter<'a>(
     if let Some(vote) = earlier_vote {
         if vote.approver != *id && has_any_unconfirmed_key(state, [id, &vote.approver], at) {
             return refuse(
-                "an inviter could be acting both as them and as an earlier voter; ask another approver, or have the login key confirmed (`writ identities confirm --help`)",
+                "an inviter could be acting both as them and as an earlier voter; ask another approver, or have the login key confirmed with `writ identities confirm`, which needs --local while there is one administrator",
             );
         }
         return refuse("they have already voted; another approver is required");
@@ -234,7 +268,7 @@ fn check_not_requester(
         || approval.excluded_voters.iter().any(|other| state.may_be_one_person(id, other, at));
     if has_common_holder && has_any_unconfirmed_key(state, [id, &request.principal], at) {
         return refuse(
-            "an inviter could be acting both as them and as the requester; ask another approver, or have the login key confirmed (`writ identities confirm --help`)",
+            "an inviter could be acting both as them and as the requester; ask another approver, or have the login key confirmed with `writ identities confirm`, which needs --local while there is one administrator",
         );
     }
     if has_common_holder {

@@ -51,6 +51,7 @@ fn decision(text: &str) -> Arc<PostgresDecision> {
             policy: Arc::new(Decision {
                 verdict: Verdict::Allow,
                 rules: vec![],
+                permits: vec![],
                 epoch: Epoch(1),
                 strict: false,
                 limits: Limits::default(),

@@ -91,7 +91,7 @@ impl UncommittedGuesses {
                 "uncommitted, rolled-back or failed changes to masked columns by {} in the last hour may have revealed more than {} bits of masked data, the limit set by policy",
                 budget.principal, budget.max
             ),
-            "wait for the budget to refill over the next hour (committed changes do not use it); send COMMIT and ROLLBACK as separate queries; or ask a policy author to raise @bits_per_hour",
+            "wait for the budget to refill over the next hour (committed changes do not use it); send COMMIT and ROLLBACK as separate queries; or ask an administrator to raise @bits_per_hour",
         );
         Some(message.with_decision(decision, None))
     }
@@ -238,7 +238,7 @@ fn check_match_budget(
             budget.remaining,
             budget.max
         ),
-        "search for fewer values, wait for the budget to refill over the next hour, or ask a policy author to raise @bits_per_hour",
+        "search for fewer values, wait for the budget to refill over the next hour, or ask an administrator to raise @bits_per_hour",
     );
     Some(message.with_decision(decision, None))
 }
