@@ -67,6 +67,27 @@ def test_the_ordinary_traffic_of_the_demo_matches_no_rule(dev):
     assert [it for it in alerts(dev) if it["rule"] != "first-unmasked-access"] == []
 
 
+def test_alerts_are_filtered_and_closed_together(dev, sign_in):
+    dev.direct("CREATE TABLE guests (ssn text)", "CREATE TABLE staff (ssn text)")
+    until("two alerts", lambda: len(alerts(dev, "new-sensitive-column")) >= 2, 180, interval=1)
+    others = [it["number"] for it in alerts(dev) if it["rule"] != "new-sensitive-column"]
+
+    ada = sign_in("ADMIN", "/alerts?rule=new-sensitive-column")
+    ada.get_by_role("link", name="New sensitive column").first.click()
+    shows(ada, "The column is already masked")
+    assert ada.get_by_role("link", name="Disable").count() == 0
+    ada.get_by_role("link", name="Review the columns").click()
+    shows(ada, "guests")
+
+    ada.goto("/alerts?rule=new-sensitive-column")
+    ada.get_by_label("Select all").check()
+    assert violations(ada) == []
+    ada.get_by_label("What did you find").fill("expected")
+    ada.get_by_role("button", name="Close selected").click()
+    ada.wait_for_url("**/alerts")
+    assert alerts(dev, "new-sensitive-column") == [] and set(others) <= {it["number"] for it in alerts(dev)}
+
+
 def test_an_auditor_finds_a_read_on_the_query_page(dev, sign_in):
     ada = sign_in("ADMIN", "/query")
     (address,) = (word for word in query(ada, "SELECT email FROM customers WHERE id = 77").split() if "@" in word)

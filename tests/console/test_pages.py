@@ -27,7 +27,7 @@ HOSTILE = [
 ]
 HIDDEN = "\u202e\u2066\u2069\u200b\u200d\ufeff\u2028"
 PAGES = ["/", "/connect?database=prod/shop", "/request-access", "/slack", "/query", "/data?list=harmless", "/access/invite", "/access/principal?id=user:dana",
-         "/inbox", "/inbox?view=decided", "/inbox/reviews", "/dashboard", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/changes", "/rules", "/rules/access", "/data", "/access",
+         "/inbox", "/inbox?view=decided", "/inbox/reviews", "/dashboard", "/setup", "/audit/sessions", "/audit", "/audit/approvals", "/audit/completeness", "/agents", "/changes", "/rules", "/rules/access", "/data", "/access",
          "/access/principals", "/access/principals?kind=agent", "/access/disable?id=user:dana", "/system", "/nothing",
          "/alerts", "/alerts/closed", "/alerts/rules", "/disclosures", "/disclosures/exposure",
          "/data/readers?database=shop&schema=public&table=customers&column=ssn"]
@@ -92,6 +92,7 @@ def test_the_audit_log_is_searched_by_sql_tag_and_rule_and_exported(dev, sign_in
     for fields, condition in [
         ({"sql": "SSN, email"}, "statement_text LIKE '%ssn, email%'"),
         ({"sql": "100%_"}, "false"),
+        ({"search": 'person:ada sql:"ssn, email" FROM customers'}, "actor_user = 'user:ada' AND statement_text LIKE '%ssn, email%'"),
         ({"rule": "pack.agents-no-destruction", "database": "shop"}, "decision = 'deny' AND statement_text = 'DROP TABLE orders'"),
         ({"rule": "pack.agents-no"}, "false"),
         ({"tag": "pii.national_id"}, "statement_id IN (SELECT statement_id FROM access WHERE tag = 'pii.national_id')"),
@@ -109,6 +110,37 @@ def test_the_audit_log_is_searched_by_sql_tag_and_rule_and_exported(dev, sign_in
     assert timeline.index("FROM customers") < timeline.index("FROM orders")
     stranger = sign_in("ANALYST").goto(page.url).text()
     assert "No record of this session" in stranger and "customers" not in stranger
+
+
+def test_the_audit_log_opens_on_sessions_and_folds_the_noise_of_a_driver(dev, sign_in):
+    inserts = [f"INSERT INTO scratch VALUES ({number}, 'row {number}')" for number in range(120)]
+    dev.psql("DBA2", "CREATE TEMP TABLE scratch (n int, label text)", *inserts, "SELECT count(*) FROM scratch", "SELECT nspname FROM pg_namespace")
+    recorded(dev, "noise_ends")
+
+    page = sign_in("AUDITOR")
+    page.get_by_role("link", name="Audit log").click()
+    page.get_by_role("searchbox").fill("person:dboris")
+    page.keyboard.press("Enter")
+    shows(page, "and 122 other statements")
+    assert page.locator("#total").inner_text() == "1 session"
+    sessions = page.url
+
+    page.get_by_role("link", name="FROM scratch").click()
+    shows(page, "120 times")
+    assert page.locator(".timeline code").count() == 3
+    page.get_by_role("link", name="Show every statement").click()
+    shows(page, "pg_namespace")
+    assert page.locator(".timeline code").count() == 123
+
+    page.goto(sessions)
+    page.get_by_role("link", name="Statements", exact=True).click()
+    shows(page, "123 statements")
+    assert page.locator("tbody tr").count() == 3 and page.get_by_role("searchbox").input_value() == "person:dboris"
+
+
+def test_rules_are_searched(sign_in):
+    page = sign_in("AUDITOR", "/rules?search=agents+TRUNCATE&effect=forbid")
+    assert page.locator("td.rule summary code").all_inner_texts() == ["pack.agents-no-destruction"]
 
 
 def root_of(proof):
@@ -208,7 +240,7 @@ def test_hostile_text_is_shown_as_text_on_every_page(dev, sign_in, hostile):
     # Without the content security policy, so that the escaping alone is tested.
     page = sign_in("ADMIN", bypass_csp=True, viewport={"width": 360, "height": 740})
     reflected = [f"{path}?{urllib.parse.urlencode(dict.fromkeys(names, text))}" for text in HOSTILE[3:5] + HOSTILE[9:11] + HOSTILE[16:18]
-                 for path, names in [("/audit", ["sql", "person", "table", "column", "environment", "database", "tag", "rule"]), ("/access", ["search"])]]
+                 for path, names in [("/audit/sessions", ["search"]), ("/alerts", ["search", "rule"]), ("/rules", ["search"]), ("/audit", ["search", "sql", "person", "table", "column", "environment", "database", "tag", "rule"]), ("/access", ["search"])]]
     reflected += [f"{path}?{urllib.parse.urlencode({'search': ' '.join(HOSTILE[:-2])})}" for path in ["/", "/query", "/inbox", "/data"]]
     for path in [*PAGES, *hostile, *hostile_results(page), *reflected, "/compliance"]:
         response = page.goto(path)

@@ -57,13 +57,15 @@ function tick() {
 
 const FOCUSABLE = "a, button, summary, input, select, [tabindex]";
 
-// Replaces an element if it has changed. Keeps the focus, the scroll positions and the open sections.
+// Replaces an element if it has changed. Keeps the focus, the scroll positions, the selection and the open sections.
 function replace(old, fresh) {
   if (old.dataset.version === fresh.dataset.version) return;
   const active = old.contains(document.activeElement) ? document.activeElement : null;
   const position = [...old.querySelectorAll(FOCUSABLE)].indexOf(active);
   const scrolled = [...old.querySelectorAll(".scroll")].map((it) => it.scrollLeft);
   for (const open of old.querySelectorAll("details[open][id]")) fresh.querySelector(`#${open.id}`)?.setAttribute("open", "");
+  const checked = new Set([...old.querySelectorAll("[name]:checked")].map((it) => `${it.name}=${it.value}`));
+  for (const box of fresh.querySelectorAll("[type=checkbox][name]")) box.checked ||= checked.has(`${box.name}=${box.value}`);
   old.replaceWith(fresh);
   fresh.querySelectorAll(".scroll").forEach((it, index) => { it.scrollLeft = scrolled[index] ?? 0; });
   if (!active) return;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_postgres::SimpleQueryRow;
+use writ_lake_client::traffic::CONSOLE_APPLICATION_NAME;
 use writ_lake_client::{LakeConnection, LakeReader, RustlsConnector, columns};
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
@@ -94,8 +95,13 @@ impl SignedInUser {
         let login = self.control_plane_client().issue_token(request).await?.into_inner();
         let tls = RustlsConnector::new(&self.console.settings.ca_file, PeerRole::Lake)
             .map_err(PageError::lake_failure)?;
-        let opening =
-            LakeConnection::open(addresses, &tls, &self.principal.id, &login.token, "writ console");
+        let opening = LakeConnection::open(
+            addresses,
+            &tls,
+            &self.principal.id,
+            &login.token,
+            CONSOLE_APPLICATION_NAME,
+        );
         let lake = tokio::time::timeout(CONNECT_TIMEOUT, opening)
             .await
             .map_err(|_| PageError::lake_failure("the lake did not answer in time"))?;

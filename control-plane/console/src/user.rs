@@ -46,6 +46,9 @@ impl Interceptor for TokenInterceptor {
 pub(crate) type ControlPlaneClient =
     AdminServiceClient<InterceptedService<Routes, TokenInterceptor>>;
 
+pub(crate) type MonitoringClient =
+    MonitoringServiceClient<InterceptedService<Routes, TokenInterceptor>>;
+
 impl Console {
     /// Returns a client that calls with `token`, or anonymously if it is empty.
     pub(crate) fn control_plane_client(&self, token: &str) -> ControlPlaneClient {
@@ -55,10 +58,7 @@ impl Console {
     }
 
     /// Returns `user`'s client for alerts, detection rules, the disclosure index and access reviews.
-    pub(crate) fn monitoring_client(
-        &self,
-        user: &SignedInUser,
-    ) -> MonitoringServiceClient<InterceptedService<Routes, TokenInterceptor>> {
+    pub(crate) fn monitoring_client(&self, user: &SignedInUser) -> MonitoringClient {
         let service = self.ports.admin_service.clone();
         MonitoringServiceClient::with_interceptor(service, TokenInterceptor(user.token.clone()))
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)

@@ -1,15 +1,19 @@
 //! The alerts, each with its records, and the detection rules that raise them.
 
+use std::collections::BTreeMap;
+
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use axum::{Extension, Form};
 use maud::{Html, html};
 use serde::Deserialize;
-use writ_model::detection::{DetectionRule, RuleFile};
+use writ_model::database_reference::qualified_name;
+use writ_model::detection::{DetectionRule, Remedy, RuleFile};
 use writ_model::text::format_thousands;
 use writ_proto::v1;
 
-use crate::error::PageResult;
+use super::{FormFields, field_value, field_values};
+use crate::error::{PageError, PageResult};
 use crate::lake::LakeRow;
 use crate::login::redirect;
 use crate::pages::audit::sql_excerpt;
@@ -23,10 +27,17 @@ const VIEWS: [(&str, &str); 3] =
 /// The interval at which the list of open alerts is updated, in seconds.
 const REFRESH_SECONDS: u32 = 15;
 
-#[derive(Deserialize)]
+/// Each severity, with its label.
+const SEVERITIES: [(&str, &str); 3] = [("high", "High"), ("medium", "Medium"), ("low", "Low")];
+
+/// The page of a list, and its filters. An empty filter matches everything.
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub(crate) struct ListQuery {
-    #[serde(default)]
     page: usize,
+    severity: String,
+    rule: String,
+    search: String,
 }
 
 /// Returns the tone and the label of a severity.
@@ -46,16 +57,16 @@ fn severity_badge(severity: &str) -> Html {
 /// Renders a view. `problem` is the reason why no rule runs, or empty.
 fn render_view(path: &str, problem: &str, content: &Html) -> Page {
     let tabs = VIEWS.map(|(tab, label)| (label.to_owned(), tab.to_owned(), tab == path));
-    let content = html! {
-        @if !problem.is_empty() { p.notice.warning { "No rule runs, because " (Message(problem)) "." } }
-        section.card { (content) }
+    let warning = html! {
+        @if !problem.is_empty() { p.notice.warning { (Message(&format!("no rule runs, because {problem}"))) } }
     };
     Page::new(
         "Alerts",
         html! {
             (view::heading("Alerts", "What the detection rules have found in the audit log."))
             (view::tabs("Views", &tabs))
-            (view::live_region("alerts", &content))
+            (view::live_region("detection-problem", &warning))
+            (content)
         },
     )
 }
@@ -81,6 +92,8 @@ impl ListQuery {
         let request = v1::ListAlertsRequest { all: is_closed };
         let mut alerts = client.list_alerts(request).await?.into_inner().alerts;
         let detection_problem = client.list_detections(v1::Empty {}).await?.into_inner().problem;
+        let filters = self.render_filters(&alerts);
+        alerts.retain(|alert| self.matches(alert));
 
         // The most recent alerts come first. Open ones are ordered by severity before that.
         if is_closed {
@@ -96,26 +109,64 @@ impl ListQuery {
         } else {
             ("/alerts", "Last seen", "open alert")
         };
-        let page_url = |page: &str| query_url(path, &[("page", page)]);
+        let page_url = |page: &str| {
+            let Self { page: _, severity, rule, search } = self;
+            query_url(
+                path,
+                &[("severity", severity), ("rule", rule), ("search", search), ("page", page)],
+            )
+        };
         let (shown_alerts, page_links) = view::paginate(&alerts, self.page, page_url);
 
         let headings = ["Severity", "Alert", "Environment", "#Times", time_heading];
         let rows = html! { @for alert in shown_alerts { (render_alert_row(alert)) } };
-        let content = html! {
+        let list = html! {
             h2 { (view::pluralize(alerts.len() as u64, noun)) }
             @if !shown_alerts.is_empty() {
                 (view::table("Alerts", &headings, &rows))
                 (page_links)
             } @else {
-                (Self::render_empty_list(is_closed))
+                (self.render_empty_list(is_closed))
+            }
+        };
+
+        let content = html! {
+            (filters)
+            form.card method="post" action="/alerts" {
+                (view::live_region("alerts", &list))
+                @if !is_closed && !alerts.is_empty() { (render_close_controls(&user.csrf_field())) }
             }
         };
         Ok(render_view(path, &detection_problem, &content))
     }
 
+    fn matches(&self, alert: &v1::Alert) -> bool {
+        alert.matches(&self.severity, &self.rule, &self.search)
+    }
+
+    fn render_filters(&self, alerts: &[v1::Alert]) -> Html {
+        let rules = BTreeMap::from_iter(
+            alerts.iter().map(|alert| (alert.rule.as_str(), alert.title.as_str())),
+        );
+        let all = [("", "All")].into_iter();
+        html! {
+            form.filters role="search" data-submit-on-change {
+                (view::select("Severity", "severity", &self.severity, all.clone().chain(SEVERITIES)))
+                (view::select("Rule", "rule", &self.rule, all.chain(rules)))
+                (view::input("Person, database or text", "search", "search", &self.search))
+                button { "Filter" }
+            }
+        }
+    }
+
     /// Renders the text for an empty list of closed alerts, or of open ones.
-    fn render_empty_list(is_closed: bool) -> Html {
-        if is_closed {
+    fn render_empty_list(&self, is_closed: bool) -> Html {
+        if [&self.severity, &self.rule, &self.search].iter().any(|it| !it.is_empty()) {
+            view::empty_state(
+                "No alert matches",
+                "The filters may hide alerts that need attention.",
+            )
+        } else if is_closed {
             view::empty_state(
                 "No alert has been closed",
                 "The audit log keeps every alert, and this list the latest 500.",
@@ -129,6 +180,21 @@ impl ListQuery {
     }
 }
 
+/// Renders the controls that close the selected alerts.
+fn render_close_controls(csrf_field: &Html) -> Html {
+    html! {
+        .filters.tag-controls {
+            (csrf_field)
+            label.choice-inline { input.select-all type="checkbox" hidden; "Select all" }
+            .field {
+                label for="reason" { "What did you find, and what was done?" }
+                input #reason name="reason" size="50" required maxlength="1000";
+            }
+            button.primary { "Close selected" }
+        }
+    }
+}
+
 /// Lists the detection rules, each with the result of its latest run.
 pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let reply =
@@ -138,9 +204,11 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let advice = "A rule is an SQL file. Try one with `writ detections test`, \
                   and add it with `writ detections apply`.";
     let content = html! {
-        h2 { (view::pluralize(reply.detections.len() as u64, "rule")) }
-        (view::table("Rules", &["Severity", "Rule", "Last checked"], &rows))
-        p.hint { (Message(advice)) }
+        section.card {
+            h2 { (view::pluralize(reply.detections.len() as u64, "rule")) }
+            (view::table("Rules", &["Severity", "Rule", "Last checked"], &rows))
+            p.hint { (Message(advice)) }
+        }
     };
     Ok(render_view("/alerts/rules", &reply.problem, &content))
 }
@@ -193,7 +261,7 @@ fn render_rule_row(detection: &v1::Detection) -> Html {
 }
 
 /// Returns the position of the alert's severity in a list. The most severe alerts come first.
-fn severity_rank(alert: &v1::Alert) -> u8 {
+pub(super) fn severity_rank(alert: &v1::Alert) -> u8 {
     match alert.severity.as_str() {
         "high" => 0,
         "medium" => 1,
@@ -206,10 +274,18 @@ fn render_alert_row(alert: &v1::Alert) -> Html {
     let is_open = alert.closed_by.is_empty();
     html! {
         tr {
-            td { (severity_badge(&alert.severity)) }
+            td {
+                @if is_open {
+                    label.choice-inline {
+                        input type="checkbox" name="alert" value=(alert.number) disabled[!alert.why_caller_cannot_close.is_empty()]
+                            aria-label={ "Select alert " (alert.number) };
+                        (severity_badge(&alert.severity))
+                    }
+                } @else { (severity_badge(&alert.severity)) }
+            }
             td.wide {
                 a href={ "/alerts/" (alert.number) } { (Untrusted(&alert.title)) }
-                small { (Untrusted(&alert.summary)) }
+                small.two-lines { (Untrusted(&alert.summary)) }
             }
             td { (Untrusted(&alert.environment)) }
             td.number { (format_thousands(alert.count)) }
@@ -347,12 +423,17 @@ async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Html {
 
     // Administrators are not offered actions against their own account.
     let is_about_someone_else = !alert.subject.is_empty() && alert.subject != user.principal.id;
+    let remedy = Remedy::for_alert(&alert.rule, &alert.title);
     let may_close = alert.why_caller_cannot_close.is_empty();
 
     html! {
         section.card {
             h2 { "Respond" }
-            @if is_admin && is_about_someone_else {
+            p { (Message(remedy.advice)) }
+            @if let Some((label, path)) = remedy.page && (is_admin || path != super::setup::PATH) {
+                p.buttons { a.button href=(remedy_page_url(path, alert)) { (label) } }
+            }
+            @if is_admin && is_about_someone_else && remedy.suspects_subject {
                 (render_admin_actions(alert, &sessions_by_edge))
             }
             @if may_close {
@@ -365,9 +446,24 @@ async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Html {
                     .buttons { button.primary { "Close alert" } }
                 }
             } @else {
-                p.notice.info { (Message(&alert.why_caller_cannot_close)) "." }
+                p.notice.info { (Message(&alert.why_caller_cannot_close)) }
             }
         }
+    }
+}
+
+/// Opens the page of a remedy on the alert's database or subject.
+fn remedy_page_url(page: &str, alert: &v1::Alert) -> String {
+    let (path, list) = page.split_once("?list=").unwrap_or((page, ""));
+    let database = match alert.environment.as_str() {
+        "" => alert.database.clone(),
+        environment => qualified_name(environment, &alert.database),
+    };
+
+    match path {
+        "/data" => query_url(path, &[("database", &database), ("list", list)]),
+        "/rules/access" => query_url(path, &[("subject", &alert.subject)]),
+        _ => path.to_owned(),
     }
 }
 
@@ -408,5 +504,24 @@ pub(crate) async fn close_alert(
         .monitoring_client(&user)
         .close_alert(v1::CloseAlertRequest { number, reason })
         .await?;
+    Ok(redirect(&user.console, "/alerts"))
+}
+
+/// Closes the selected alerts with one reason. It stops at the first that the user may not close.
+pub(crate) async fn close_selected(
+    Extension(user): CurrentUser,
+    Form(fields): Form<FormFields>,
+) -> PageResult<Response> {
+    let numbers: Vec<u64> =
+        field_values(&fields, "alert").filter_map(|it| it.parse().ok()).collect();
+    if numbers.is_empty() {
+        return Err(PageError::invalid("Select the alerts to close."));
+    }
+
+    let mut client = user.console.monitoring_client(&user);
+    for number in numbers {
+        let reason = field_value(&fields, "reason").to_owned();
+        client.close_alert(v1::CloseAlertRequest { number, reason }).await?;
+    }
     Ok(redirect(&user.console, "/alerts"))
 }

@@ -154,6 +154,11 @@ pub(crate) async fn show_compliance(
     let outcome = outcome_receiver.borrow().clone();
     let refresh_seconds = if outcome.is_none() { Some(REFRESH_SECONDS) } else { None };
 
+    let request = writ_proto::v1::ListAlertsRequest::default();
+    let alerts =
+        user.console.monitoring_client(&user).list_alerts(request).await?.into_inner().alerts;
+    let is_bypassed = alerts.iter().any(|alert| alert.rule == "bypassed-writ");
+
     let rerun_form = html! {
         form method="post" action=(page_url(&options, options.framework)) {
             (user.csrf_field())
@@ -180,6 +185,12 @@ pub(crate) async fn show_compliance(
         (view::heading("Compliance", subtitle))
         (view::tabs("Frameworks", &tabs))
         (render_options_form(&options))
+        @if is_bypassed {
+            p.notice.bad {
+                a href="/alerts?rule=bypassed-writ" { "An open alert" }
+                " reports a connection that bypassed Writ. The tests below compare whole days, and may not show it yet."
+            }
+        }
         (live_region("results", &results))
     };
     Ok(Page::new("Compliance", content).with_refresh(refresh_seconds))

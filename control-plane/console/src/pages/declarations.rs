@@ -14,7 +14,7 @@ use writ_proto::v1;
 use super::redirect_after_change;
 use crate::error::{PageError, PageResult};
 use crate::user::{ADMINS, ControlPlaneClient, CurrentUser};
-use crate::view::text::Untrusted;
+use crate::view::text::{Message, Untrusted};
 use crate::view::{self, Page, chips, input, query_url};
 
 const PATH: &str = "/rules/access";
@@ -95,6 +95,12 @@ pub(crate) async fn show_declarations(
 
     let content = html! {
         (view::heading("Declared access", "What services and groups see and own. Each entry becomes ordinary rules."))
+        @if chosen.action == "saved" {
+            p.notice.warning {
+                (Message("Saved. A declaration can need a new database role. If the edge may not create roles, it refuses those sessions until you run `writ databases harden NAME --apply --admin-username ROLE`"))
+                " " a href="/system" { "Check for missing roles" }
+            }
+        }
         (render_declarations(&declarations))
         @if user.is_in_any_group(ADMINS) { (render_form(&form, declarations.contains_key(&form.subject), &user.csrf_field())) }
     };
@@ -169,5 +175,5 @@ pub(crate) async fn change_declaration(
         plan: PLAN_FOR_APPROVER.to_owned(),
     };
     let result = user.submit_command(v1::command::Command::ApplyPolicies(apply)).await;
-    redirect_after_change(&user.console, result, PATH)
+    redirect_after_change(&user.console, result, &query_url(PATH, &[("action", "saved")]))
 }

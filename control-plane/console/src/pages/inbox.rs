@@ -191,7 +191,7 @@ impl InboxView {
     fn render_empty_state(self) -> Html {
         match self {
             Self::Waiting => view::empty_state(
-                "Nothing is waiting for you",
+                "No request is waiting for you",
                 "When a policy holds a statement that you may approve, it appears here at once. By default, a `DELETE` without `WHERE` in production waits for a DBA.",
             ),
             Self::Others => view::empty_state(
@@ -344,15 +344,6 @@ fn render_list_note(query: &InboxQuery, view: InboxView, total: usize, shown_max
     }
 }
 
-/// Skips a simple block comment at the start, which would fill a row's preview.
-fn without_leading_comment(sql: &str) -> &str {
-    let parts = sql.trim_start().strip_prefix("/*").and_then(|rest| rest.split_once("*/"));
-    // Comments can nest, and then the first `*/` does not end the outer one.
-    parts
-        .filter(|(comment, _)| !comment.contains("/*") && !comment.ends_with('/'))
-        .map_or(sql, |(_, rest)| rest)
-}
-
 /// Renders one request in a list, as a link to `url`. `open` is the id of the request that is shown
 /// beside the list.
 fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, now: i64) -> Html {
@@ -360,9 +351,8 @@ fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, n
     let is_open = open == Some(approval.id.as_str());
 
     // The preview shows the SQL, or the requester's reason if there is no statement.
-    let statement = writ_model::approval::settings_last(&request.statement_text);
-    let preview =
-        if request.has_statement() { without_leading_comment(&statement) } else { &request.reason };
+    let statement = writ_model::approval::statement_preview(&request.statement_text);
+    let preview = if request.has_statement() { &statement } else { &request.reason };
 
     let content = html! {
         a href=(url) aria-current=[is_open.then_some("true")] {

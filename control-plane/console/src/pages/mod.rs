@@ -17,6 +17,7 @@ pub(crate) mod request;
 pub(crate) mod reviews;
 mod rules;
 mod runs;
+mod setup;
 mod system;
 
 use std::sync::Arc;
@@ -31,6 +32,10 @@ use crate::login::redirect;
 
 /// Returns the routes that need a signed-in user.
 pub(crate) fn routes() -> Router<Arc<Console>> {
+    work_routes().merge(audit_and_administration_routes())
+}
+
+fn work_routes() -> Router<Arc<Console>> {
     Router::new()
         // The start page, and the pages that it links to.
         .route("/", get(home::show_home))
@@ -59,16 +64,21 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route("/approvals/{id}/sample", get(query::sample::show_sample))
         .route("/approvals/{id}/run", post(query::run_script))
         .route("/approvals/{id}/end", post(request::end_request))
+}
+
+fn audit_and_administration_routes() -> Router<Arc<Console>> {
+    Router::new()
         // The audit log, alerts and disclosure searches.
         .route("/dashboard", get(dashboard::show_dashboard))
         .route("/audit", get(audit::show_statements))
         .route("/audit/csv", get(audit::download_statements))
         .route("/audit/approvals", get(audit::show_approvals))
         .route("/audit/completeness", get(audit::show_completeness))
+        .route("/audit/sessions", get(audit::session_list::show_sessions))
         .route("/audit/sessions/{id}", get(audit::session::show_timeline))
         .route("/audit/statements/{index}", get(audit::statement::show_statement))
         .route("/audit/statements/{index}/proof", get(audit::statement::download_proof))
-        .route("/alerts", get(alerts::show_open))
+        .route("/alerts", get(alerts::show_open).post(alerts::close_selected))
         .route("/alerts/closed", get(alerts::show_closed))
         .route("/alerts/rules", get(alerts::show_rules))
         .route("/alerts/{number}", get(alerts::show_alert).post(alerts::close_alert))
@@ -104,6 +114,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         // Compliance evidence, and the health of Writ itself.
         .route("/compliance", get(compliance::show_compliance).post(compliance::restart_export))
         .route("/compliance/pack", post(compliance::download_pack))
+        .route(setup::PATH, get(setup::show_checklist))
         .route("/system", get(system::show_system))
         .route("/system/checks", post(system::restart_checks))
 }

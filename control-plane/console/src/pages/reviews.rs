@@ -93,7 +93,7 @@ pub(crate) async fn show_reviews(
             (heading)
             @if !reply.usage_problem.is_empty() {
                 p.notice.warning {
-                    "The last use is not known, because " (Message(&reply.usage_problem)) "."
+                    (Message(&format!("the last use is not known, because {}", reply.usage_problem)))
                 }
             }
             (render_review_queue(&page, waiting_items))

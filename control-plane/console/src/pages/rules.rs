@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Extension;
+use axum::extract::Query;
 use maud::{Html, html};
+use serde::Deserialize;
 use writ_engines::TemplateSyntax;
 use writ_model::digest::DigestBuilder;
 use writ_model::text::format_thousands;
@@ -32,6 +34,26 @@ const ROUTINE_APPROVALS_MIN: usize = 3;
 const PLAUSIBLE_REVIEW_TIME_MIN: i64 = 15 * time::SECOND;
 
 const SUGGESTIONS_MAX: usize = 5;
+
+/// Each effect of a rule, with its label.
+const EFFECTS: [(&str, &str); 3] =
+    [("hold", "Holds"), ("forbid", "Forbids"), ("permit", "Permits")];
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct RulesQuery {
+    search: String,
+    effect: String,
+}
+
+impl RulesQuery {
+    fn matches(&self, rule: &v1::Rule) -> bool {
+        let text =
+            format!("{} {} {} {}", rule.id, rule.file, rule.description, rule.text).to_lowercase();
+        let has_effect = self.effect.is_empty() || self.effect == rule.effect;
+        has_effect && self.search.to_lowercase().split_whitespace().all(|word| text.contains(word))
+    }
+}
 
 /// The use of one rule.
 #[derive(Default)]
@@ -70,8 +92,11 @@ impl RuleUsage {
 }
 
 /// Shows the rules in force with their recent use, the templates, and suggestions for new ones.
-pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
-    let rules = user.control_plane_client().list_rules(v1::Empty {}).await?.into_inner().rules;
+pub(crate) async fn show_rules(
+    Extension(user): CurrentUser,
+    Query(query): Query<RulesQuery>,
+) -> PageResult {
+    let mut rules = user.control_plane_client().list_rules(v1::Empty {}).await?.into_inner().rules;
 
     let since = sql_timestamp(user.now() - PERIOD_DAYS * time::DAY);
     let mut lake = user.lake_session().await?;
@@ -87,6 +112,7 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
 
     let reads_all_records = lake.readable_record_scope().is_none();
     let since_iso = time::format_iso(user.now() - PERIOD_DAYS * time::DAY);
+    rules.retain(|rule| query.matches(rule));
     let rule_count = rules.len() as u64;
     let table = render_rule_table(rules, &usage, &since_iso, reads_all_records);
 
@@ -103,6 +129,11 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
         (render_templates(&approvals))
         section.card {
             h2 { (pluralize(rule_count, "rule")) }
+            form.filters role="search" data-submit-on-change {
+                (view::input("Name, group, action or text", "search", "search", &query.search))
+                (view::select("Effect", "effect", &query.effect, [("", "All")].into_iter().chain(EFFECTS)))
+                button { "Search" }
+            }
             (table)
             @if requests.len() == REQUESTS_MAX {
                 p.hint {
@@ -209,11 +240,8 @@ fn render_suggestion(runs: usize, template: &str) -> Html {
 /// Renders a rule with its use since the time `since`. `is_complete` is false if the user may read
 /// only some records, so that a rule may have hits elsewhere.
 fn render_rule_row(rule: &v1::Rule, usage: &RuleUsage, since: &str, is_complete: bool) -> Html {
-    let effect = match rule.effect.as_str() {
-        "hold" => "Holds",
-        "forbid" => "Forbids",
-        _ => "Permits",
-    };
+    let effect =
+        EFFECTS.iter().find(|(name, _)| *name == rule.effect).map_or("", |(_, label)| label);
     let hits_url = query_url("/audit", &[("rule", &rule.id), ("from", since)]);
     let decided = usage.approved + usage.denied;
     let median_wait = usage.median_wait();

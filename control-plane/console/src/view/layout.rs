@@ -9,7 +9,7 @@ use super::{Page, icons, live_region};
 use crate::assets;
 use crate::pages::inbox::can_vote_now;
 use crate::pages::reviews::OpenReviews;
-use crate::user::{AUDITORS, OPERATORS, READERS, SignedInUser};
+use crate::user::{ADMINS, AUDITORS, OPERATORS, READERS, SignedInUser};
 
 /// An entry of the navigation.
 struct NavigationEntry {
@@ -30,20 +30,42 @@ const fn nav_entry(
     NavigationEntry { label, paths, groups, icon }
 }
 
-const NAVIGATION: [NavigationEntry; 13] = [
-    nav_entry("Databases", &["/", "/connect", "/request-access", "/slack"], &[], icons::DATABASE),
-    nav_entry("Query", &["/query", "/changes"], &[], icons::QUERY),
-    nav_entry("Inbox", &["/inbox", "/approvals"], &[], icons::INBOX),
-    nav_entry("Dashboard", &["/dashboard"], &[], icons::CHART),
-    nav_entry("Alerts", &["/alerts"], READERS, icons::WARNING),
-    nav_entry("Audit log", &["/audit"], &[], icons::DOCUMENT),
-    nav_entry("Disclosures", &["/disclosures"], AUDITORS, icons::EYE),
-    nav_entry("Agents", &["/agents"], &[], icons::AGENT),
-    nav_entry("Rules", &["/rules"], OPERATORS, icons::LIST),
-    nav_entry("Data", &["/data"], OPERATORS, icons::TABLE),
-    nav_entry("Access", &["/access"], OPERATORS, icons::PERSON),
-    nav_entry("Compliance", &["/compliance"], READERS, icons::SHIELD),
-    nav_entry("System", &["/system"], OPERATORS, icons::SERVERS),
+/// The groups of the navigation, each with its heading.
+const NAVIGATION: [(&str, &[NavigationEntry]); 3] = [
+    (
+        "Work",
+        &[
+            nav_entry(
+                "Databases",
+                &["/", "/connect", "/request-access", "/slack"],
+                &[],
+                icons::DATABASE,
+            ),
+            nav_entry("Query", &["/query", "/changes"], &[], icons::QUERY),
+            nav_entry("Inbox", &["/inbox", "/approvals"], &[], icons::INBOX),
+            nav_entry("Agents", &["/agents"], &[], icons::AGENT),
+        ],
+    ),
+    (
+        "Audit",
+        &[
+            nav_entry("Dashboard", &["/dashboard"], &[], icons::CHART),
+            nav_entry("Alerts", &["/alerts"], READERS, icons::WARNING),
+            nav_entry("Audit log", &["/audit/sessions", "/audit"], &[], icons::DOCUMENT),
+            nav_entry("Disclosures", &["/disclosures"], AUDITORS, icons::EYE),
+            nav_entry("Compliance", &["/compliance"], READERS, icons::SHIELD),
+        ],
+    ),
+    (
+        "Administration",
+        &[
+            nav_entry("Rules", &["/rules"], OPERATORS, icons::LIST),
+            nav_entry("Data", &["/data"], OPERATORS, icons::TABLE),
+            nav_entry("Access", &["/access"], OPERATORS, icons::PERSON),
+            nav_entry("System", &["/system"], OPERATORS, icons::SERVERS),
+            nav_entry("Setup", &["/setup"], ADMINS, icons::SLIDERS),
+        ],
+    ),
 ];
 
 fn render_document(page: &Page, title: &str, now: Timestamp, navigation: &Html) -> Html {
@@ -94,14 +116,16 @@ pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &st
     let reviews = OpenReviews::load(user).await;
     let waiting = waiting_requests + reviews.waiting;
 
+    let is_visible =
+        |entry: &NavigationEntry| entry.groups.is_empty() || user.is_in_any_group(entry.groups);
     let navigation = html! {
         header.sidebar {
             a.skip href="#main" { "Skip to content" }
             (render_brand())
             nav aria-label="Main" {
-                @for entry in &NAVIGATION {
-                    // An entry without groups is visible to everyone.
-                    @if entry.groups.is_empty() || user.is_in_any_group(entry.groups) {
+                @for (heading, entries) in NAVIGATION {
+                    @if entries.iter().any(is_visible) { span.nav-heading { (heading) } }
+                    @for entry in entries.iter().filter(|entry| is_visible(entry)) {
                         (render_navigation_entry(entry, path, waiting))
                     }
                 }

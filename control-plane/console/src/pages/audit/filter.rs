@@ -16,6 +16,10 @@ pub(in crate::pages) const SENSITIVE_READ_CONDITION: &str =
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct AuditFilter {
+    /// The text of the search box. After [`Self::with_expanded_search`], it is a part of the SQL, the actor or the application.
+    pub(in crate::pages) search: String,
+    /// Not empty if a list also shows catalog queries and repeats.
+    pub(in crate::pages) all: String,
     /// A principal's name or id. It also matches the agents that act for that principal.
     pub(in crate::pages) person: String,
     /// An exact principal id.
@@ -76,6 +80,8 @@ impl AuditFilter {
     /// Returns the URL of `path` with this filter.
     pub(in crate::pages) fn url(&self, path: &str) -> String {
         let Self {
+            search,
+            all,
             person,
             actor,
             kind,
@@ -99,6 +105,8 @@ impl AuditFilter {
         query_url(
             path,
             &[
+                ("search", search),
+                ("all", all),
                 ("person", person),
                 ("actor", actor),
                 ("kind", kind),
@@ -192,14 +200,19 @@ impl AuditFilter {
         Ok(conditions)
     }
 
-    /// Returns the conditions on the rules, and on the text in the SQL expression `searched`.
-    fn text_conditions(&self, searched: &str) -> impl Iterator<Item = String> {
+    /// Returns the conditions on the rules, and on the text in the SQL expression `searched`. The search box also
+    /// finds the expression `named`.
+    fn text_conditions(&self, searched: &str, named: &str) -> impl Iterator<Item = String> {
+        let search = self.search.trim();
         let sql = self.sql.trim();
         let rule = self.rule.trim();
-        let in_sql = format!("strpos(lower({searched}), lower({})) > 0", sql_literal(sql));
+
+        let contains =
+            |text: &str, part| format!("strpos(lower({text}), lower({})) > 0", sql_literal(part));
+        let anywhere = contains(&format!("concat({searched}, ' ', {named})"), search);
         let in_rules =
             format!("strpos(',' || rules || ',', {}) > 0", sql_literal(&format!(",{rule},")));
-        [(sql, in_sql), (rule, in_rules)]
+        [(search, anywhere), (sql, contains(searched, sql)), (rule, in_rules)]
             .into_iter()
             .filter(|(value, _)| !value.is_empty())
             .map(|(_, it)| it)
@@ -215,7 +228,9 @@ impl AuditFilter {
         let exact_values = [("actor_kind", &self.kind), ("delegation_id", &self.delegation)];
         let mut conditions = vec![common.clone()];
         conditions.extend(equality_conditions(&exact_values));
-        conditions.extend(self.text_conditions("statement_text"));
+        conditions.extend(
+            self.text_conditions("statement_text", "concat(actor_user, ' ', application_name)"),
+        );
 
         // A statement that waits for approval may be tried in a dry run, which is rolled back. That
         // is a second record of the same statement, so it is listed only on request.
@@ -251,7 +266,7 @@ impl AuditFilter {
             format!(" AND status IN ({})", statuses.join(", "))
         };
         let texts: String = self
-            .text_conditions("concat(statement_text, ' ', ticket)")
+            .text_conditions("concat(statement_text, ' ', ticket)", "actor_user")
             .map(|it| format!(" AND {it}"))
             .collect();
         Ok(format!("approvals WHERE {}{status}{texts}", self.common_conditions()?))

@@ -1,7 +1,10 @@
 //! The audit log: searches over statements and approvals, and the log's own completeness.
 
 pub(super) mod filter;
+mod folding;
+mod search_box;
 pub(super) mod session;
+pub(super) mod session_list;
 pub(super) mod statement;
 
 use std::collections::BTreeSet;
@@ -56,7 +59,8 @@ pub(super) const STATUSES: [(&str, &str, Tone); 5] = [
     ("cancelled", "Cancelled", Tone::Neutral),
 ];
 /// The path and the label of each view.
-const VIEWS: [(&str, &str); 3] = [
+const VIEWS: [(&str, &str); 4] = [
+    (session_list::PATH, "Sessions"),
     ("/audit", "Statements"),
     ("/audit/approvals", "Approvals"),
     ("/audit/completeness", "Completeness"),
@@ -73,16 +77,28 @@ pub(super) fn with_default_period(now: i64, mut filter: AuditFilter) -> AuditFil
 fn render_page(path: &str, filter: &AuditFilter, fields: &Html, results: &Html) -> Page {
     let period =
         AuditFilter { from: filter.from.clone(), to: filter.to.clone(), ..AuditFilter::default() };
-    let tabs = VIEWS.map(|(tab, label)| (label.to_owned(), period.url(tab), tab == path));
+    let search = AuditFilter { after: String::new(), ..filter.clone() };
+
+    // Sessions and statements are two views of one search.
+    let lists_statements = |path: &str| [session_list::PATH, "/audit"].contains(&path);
+    let tabs = VIEWS.map(|(tab, label)| {
+        let kept = if lists_statements(tab) && lists_statements(path) { &search } else { &period };
+        (label.to_owned(), kept.url(tab), tab == path)
+    });
+
+    let has_search_box = path != "/audit/completeness";
+    let buttons = html! { button.primary { "Search" } a.button href=(path) { "Reset" } };
     let content = html! {
         (view::heading("Audit log", "Every statement, with its decision and its outcome."))
         (view::tabs("Views", &tabs))
-        form.filters action=(path) role="search" {
-            (fields)
-            (time_input("From (UTC)", "from", &filter.from))
-            (time_input("To (UTC)", "to", &filter.to))
-            button.primary { "Search" }
-            a.button href=(path) { "Reset" }
+        form.stack.audit-search action=(path) role="search" {
+            @if has_search_box { .filters { (search_box::render(filter)) (buttons) } }
+            .filters {
+                (fields)
+                (time_input("From (UTC)", "from", &filter.from))
+                (time_input("To (UTC)", "to", &filter.to))
+                @if !has_search_box { (buttons) }
+            }
         }
         (results)
     };
@@ -230,13 +246,24 @@ pub(crate) async fn show_statements(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
-    let filter = with_default_period(user.now(), filter);
+    let filter = with_default_period(user.now(), filter.with_expanded_search());
+    let from_where = filter.statements_from_where_sql()?;
     let mut lake = user.lake_session().await?;
-    let extra_columns = "environment, database, rows";
-    let (total, rows, older_page_url) =
-        load_statements_page(&mut lake, &filter, extra_columns, "/audit").await?;
+    let total = lake.count_rows(&from_where).await?;
 
-    let list = if rows.is_empty() {
+    let before = filter.after.parse().unwrap_or(i64::MAX);
+    let shows_all = !filter.all.is_empty();
+    let list = folding::StatementList {
+        from_where: &format!("{from_where} AND lake_index < {before}"),
+        columns: "time, actor_user, on_behalf_of, decision, effect, sqlstate, environment, database, rows",
+        is_newest_first: true,
+        shows_all,
+        rows_max: PAGE_ROWS,
+    };
+    let (rows, end) = list.load(&mut lake).await?;
+    let older_page_url = end.map(|end| filter.statements_url(|it| it.after = end.to_string()));
+
+    let list = if total == 0 {
         view::empty_state(
             "No statement matches",
             "A misspelt name also gives this result. Write names as `dana`, `customers` and \
@@ -245,7 +272,10 @@ pub(crate) async fn show_statements(
     } else {
         let body = html! { @for row in &rows { (render_statement_row(row)) } };
         let headings = ["Time", "Who", "Statement", "Database", "Decision", "#Rows"];
-        view::table("Statements", &headings, &body)
+        html! {
+            (folding::render_switch(shows_all, |all| filter.statements_url(|it| all.clone_into(&mut it.all))))
+            (view::table("Statements", &headings, &body))
+        }
     };
 
     // The export covers all matching statements, whichever page is shown.
@@ -273,28 +303,11 @@ async fn render_statement_search_fields(
     decision_choices.extend(DECISIONS.map(|(name, label, _)| (name, label)));
     decision_choices.push(("dry_run", "Dry runs"));
 
-    // These inputs appear only if the URL gives them a value.
-    let optional_inputs = [
-        ("Schema", "schema", &filter.schema),
-        ("Principal", "actor", &filter.actor),
-        ("Kind", "kind", &filter.kind),
-        ("Delegation", "delegation", &filter.delegation),
-    ];
-
     Ok(html! {
-        (input("SQL contains", "search", "sql", &filter.sql))
-        (input("Person", "text", "person", &filter.person))
         (environment_filter)
         (database_filter)
-        (input("Table", "text", "table", &filter.table))
-        (input("Column", "text", "column", &filter.column))
-        (input("Tag", "text", "tag", &filter.tag))
-        (input("Rule", "text", "rule", &filter.rule))
-        (select("Sensitive data", "sensitive", &filter.sensitive, sensitive_choices))
         (select("Decision", "decision", &filter.decision, decision_choices))
-        @for (label, name, value) in optional_inputs {
-            @if !value.is_empty() { (input(label, "text", name, value)) }
-        }
+        (select("Sensitive data", "sensitive", &filter.sensitive, sensitive_choices))
     })
 }
 
@@ -342,7 +355,7 @@ fn render_statement_row(row: &LakeRow) -> Html {
         tr {
             td { (time::render_optional_time(row.time("time"))) }
             td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
-            td.wide { a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) } }
+            td.wide { a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) } (folding::render_repeats(row)) }
             td { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } }
             td { (decision_cell(row)) }
             td.number { (rows_cell(row)) }
@@ -381,7 +394,7 @@ pub(crate) async fn show_approvals(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
-    let filter = with_default_period(user.now(), filter);
+    let filter = with_default_period(user.now(), filter.with_expanded_search());
     let from_where = filter.approvals_from_where_sql()?;
     let offset = parse_page_cursor(&filter)?.unwrap_or(0);
 
@@ -419,9 +432,6 @@ pub(crate) async fn show_approvals(
     let mut status_choices = vec![("", "All")];
     status_choices.extend(STATUSES.map(|(name, label, _)| (name, label)));
     let search_fields = html! {
-        (input("Person", "text", "person", &filter.person))
-        (input("SQL or ticket", "search", "sql", &filter.sql))
-        (input("Rule", "text", "rule", &filter.rule))
         (select("Status", "status", &filter.status, status_choices))
         (render_environment_filter(&user, &filter.environment).await?)
         (render_database_filter(&user, &filter.database).await?)

@@ -5,13 +5,13 @@ use axum::extract::{Path, Query};
 use maud::{Html, html};
 use serde::Deserialize;
 
-use super::{decision_cell, sql_excerpt};
+use super::{decision_cell, folding, sql_excerpt};
 use crate::error::PageResult;
 use crate::lake::{LakeRow, sql_literal};
 use crate::pages::audit::statement::render_result;
 use crate::user::CurrentUser;
 use crate::view::text::{self, Message};
-use crate::view::{self, Page, detail_entry, live_region, text_detail_entry, time};
+use crate::view::{self, Page, detail_entry, live_region, query_url, text_detail_entry, time};
 
 /// The number of statements on one page.
 const STATEMENTS_MAX: usize = 200;
@@ -21,13 +21,15 @@ const STATEMENTS_MAX: usize = 200;
 pub(crate) struct TimelineQuery {
     /// The first record of the page.
     from: u64,
+    /// Not empty if the timeline also shows catalog queries and repeats.
+    all: String,
 }
 
 /// Shows the session `id` and one page of its statements, starting at the record `from`.
 pub(crate) async fn show_timeline(
     Extension(user): CurrentUser,
     Path(id): Path<String>,
-    Query(TimelineQuery { from }): Query<TimelineQuery>,
+    Query(TimelineQuery { from, all }): Query<TimelineQuery>,
 ) -> PageResult {
     const REFRESH_SECONDS: u32 = 3;
 
@@ -36,21 +38,28 @@ pub(crate) async fn show_timeline(
     let session_query = format!("SELECT * FROM sessions WHERE {is_this_session} LIMIT 1");
     let session = lake.query_row(session_query).await?;
 
-    // The query asks for one row more than a page, which shows whether there is a next page.
-    let limit = STATEMENTS_MAX + 1;
-    let statements_query = format!(
-        "SELECT lake_index, time, decision, effect, reason, sqlstate, command_tag, duration_us, \
-         ended_at, approval_id, left(statement_text, 400) AS sql FROM statements \
-         WHERE {is_this_session} AND lake_index >= {from} ORDER BY lake_index LIMIT {limit}"
-    );
-    let mut statements = lake.query_rows(statements_query).await?;
-    super::add_decided_sql(&mut lake, &mut statements).await?;
+    let list = folding::StatementList {
+        from_where: &format!("statements WHERE {is_this_session} AND lake_index >= {from}"),
+        columns: "time, decision, effect, reason, sqlstate, command_tag, duration_us, ended_at",
+        is_newest_first: false,
+        shows_all: !all.is_empty(),
+        rows_max: STATEMENTS_MAX,
+    };
+    let (statements, end) = list.load(&mut lake).await?;
 
+    let path = format!("/audit/sessions/{id}");
+    let later_url =
+        end.map(|end| query_url(&path, &[("from", &(end + 1).to_string()), ("all", &all)]));
+    let switch = folding::render_switch(!all.is_empty(), |all| query_url(&path, &[("all", all)]));
     let is_first_page = from == 0;
     let timeline = html! {
         @if let Some(session) = &session {
             .columns {
-                (render_timeline(session, &statements, is_first_page))
+                section.card {
+                    h2 { "Timeline" }
+                    (switch)
+                    (render_timeline(session, &statements, is_first_page, later_url.as_deref()))
+                }
                 (render_session(session))
             }
         } @else {
@@ -65,7 +74,7 @@ pub(crate) async fn show_timeline(
     };
     let content = html! {
         header.heading {
-            p.muted { a href="/audit" { "Audit log" } " / Session" }
+            p.muted { a href="/audit/sessions" { "Audit log" } " / Session" }
             h1 { "Session " code { (text::Untrusted(&id)) } }
         }
         (live_region("timeline", &timeline))
@@ -77,37 +86,33 @@ pub(crate) async fn show_timeline(
     Ok(Page::new("Session", content).with_refresh(refresh_seconds))
 }
 
-/// Renders one page of a session's timeline. If there is a next page, its first statement is the
-/// last of `statements`.
-fn render_timeline(session: &LakeRow, statements: &[LakeRow], is_first_page: bool) -> Html {
-    let first_of_next_page = statements.get(STATEMENTS_MAX);
+/// Renders one page of a session's timeline. `later_url` is the next page, if there is one.
+fn render_timeline(
+    session: &LakeRow,
+    statements: &[LakeRow],
+    is_first_page: bool,
+    later_url: Option<&str>,
+) -> Html {
     // The end of the session is shown only on the last page.
-    let ended_at = if first_of_next_page.is_none() { session.time("ended_at") } else { None };
+    let ended_at = if later_url.is_none() { session.time("ended_at") } else { None };
 
     html! {
-        section.card {
-            h2 { "Timeline" }
-            ol.timeline {
-                @if is_first_page {
-                    li {
-                        small { (time::render_optional_time(session.time("time"))) }
-                        p { "Connected" }
-                    }
-                }
-                @for statement in statements.iter().take(STATEMENTS_MAX) {
-                    (render_statement(statement))
-                }
-                @if let Some(ended_at) = ended_at {
-                    li {
-                        small { (time::render_time(ended_at)) }
-                        p { "Disconnected. " span.muted { (Message(session.text("end_reason"))) } }
-                    }
+        ol.timeline {
+            @if is_first_page {
+                li {
+                    small { (time::render_optional_time(session.time("time"))) }
+                    p { "Connected" }
                 }
             }
-            @if let Some(statement) = first_of_next_page {
-                .pages { a.button href={ "?from=" (statement.number("lake_index")) } { "Later" } }
+            @for statement in statements { (render_statement(statement)) }
+            @if let Some(ended_at) = ended_at {
+                li {
+                    small { (time::render_time(ended_at)) }
+                    p { "Disconnected. " span.muted { (Message(session.text("end_reason"))) } }
+                }
             }
         }
+        @if let Some(url) = later_url { .pages { a.button href=(url) { "Later" } } }
     }
 }
 
@@ -115,7 +120,7 @@ fn render_statement(row: &LakeRow) -> Html {
     html! {
         li {
             small { (time::render_optional_time(row.time("time"))) }
-            p { a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) } }
+            p { a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) } (folding::render_repeats(row)) }
             p {
                 (decision_cell(row)) " "
                 span.muted { @if row.text("effect") == "forwarded" { (render_result(row)) } @else if !row.text("reason").is_empty() { (Message(row.text("reason"))) } }

@@ -76,7 +76,7 @@ pub(crate) async fn show_statement(
 
     let content = html! {
         header.heading {
-            p.muted { a href="/audit" { "Audit log" } " / Record " (format_thousands(index)) }
+            p.muted { a href="/audit/sessions" { "Audit log" } " / Record " (format_thousands(index)) }
             h1 { "Statement by " (actor) }
         }
         .columns {

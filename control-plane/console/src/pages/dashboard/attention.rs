@@ -5,6 +5,7 @@ use writ_proto::v1;
 
 use crate::error::PageResult;
 use crate::lake::LakeSession;
+use crate::pages::alerts::{describe_severity, severity_rank};
 use crate::pages::audit::filter::AuditFilter;
 use crate::pages::inbox::can_vote_now;
 use crate::pages::reviews::{self, OpenReviews};
@@ -118,8 +119,7 @@ async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
         let mut monitoring = user.console.monitoring_client(user);
         let request = v1::ListAlertsRequest::default();
         let alerts = monitoring.list_alerts(request).await?.into_inner().alerts;
-        let important_alerts = alerts.iter().filter(|alert| alert.severity != "low");
-        items.extend(important_alerts.take(ALERTS_MAX).map(alert_item));
+        items.extend(alert_items(alerts));
 
         // A channel has a problem if its latest delivery failed.
         let channels = client.list_channels(v1::Empty {}).await?.into_inner().channels;
@@ -154,11 +154,26 @@ fn unhealthy_node_items(fleet: &v1::ListEdgesReply) -> Vec<Item> {
     items
 }
 
+/// Returns the most severe and most recent open alerts, and an item that counts all of them if some are left out.
+fn alert_items(mut alerts: Vec<v1::Alert>) -> Vec<Item> {
+    alerts.sort_by_key(|alert| (severity_rank(alert), -alert.last_seen_at_micros));
+    let important = alerts.iter().filter(|alert| alert.severity != "low");
+    let mut items = Vec::from_iter(important.take(ALERTS_MAX).map(alert_item));
+
+    if let Some(first_omitted) = alerts.get(items.len()) {
+        let high_count = alerts.iter().filter(|alert| alert.severity == "high").count();
+        let text = html! { (pluralize(alerts.len() as u64, "open alert")) " in all, " (high_count) " of high severity" };
+        let (tone, _) = describe_severity(&first_omitted.severity);
+        items.push(Item { tone, label: "Alerts", text, url: "/alerts".to_owned() });
+    }
+    items
+}
+
 /// Returns the item that links to an open alert.
 fn alert_item(alert: &v1::Alert) -> Item {
     const SUMMARY_CHARS_MAX: usize = 160;
 
-    let (tone, _) = crate::pages::alerts::describe_severity(&alert.severity);
+    let (tone, _) = describe_severity(&alert.severity);
     let text = html! { (Excerpt(&alert.summary, SUMMARY_CHARS_MAX)) };
     Item { tone, label: "Alert", text, url: format!("/alerts/{}", alert.number) }
 }

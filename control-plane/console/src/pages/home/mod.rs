@@ -16,6 +16,7 @@ use crate::database_ref::{DatabaseRef, engine_label};
 use crate::error::PageResult;
 use crate::login::redirect;
 use crate::pages::inbox::{can_vote_now, is_own_request};
+use crate::pages::setup;
 use crate::user::{ADMINS, ControlPlaneClient, CurrentUser, SignedInUser};
 use crate::view::icons::{self, icon};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
@@ -81,6 +82,10 @@ pub(crate) async fn show_home(
     let content = html! {
         (render_toolbar(&access, &search))
         (render_unconfirmed_key(&user.session, &user.unconfirmed_keys))
+        @if user.is_in_any_group(ADMINS) {
+            @let progress = setup::load_progress(user.control_plane_client(), user.console.monitoring_client(&user));
+            (setup::render_reminder(&progress.await?))
+        }
         (live_region("home", &live_content))
     };
 
@@ -157,10 +162,9 @@ fn render_empty_state(user: &SignedInUser, has_nothing: bool) -> Html {
             "No database matches",
             "Search for a part of its name or of its environment.",
         ),
-        (true, true) => view::empty_state(
-            "No databases yet",
-            "Add one with `writ databases add`, or in `writ.yaml`.",
-        ),
+        (true, true) => {
+            view::empty_state("No databases yet", "The first step of the checklist adds one.")
+        }
         (true, false) => view::empty_state(
             "You have no database yet",
             "Your groups decide which databases you may use. Ask an administrator to add you to one, such as `developers` or `analysts`.",

@@ -334,7 +334,7 @@ fn render_schema_browser(database: &DatabaseRef, search: &str, table_list: &Html
 
 /// Explains that the user cannot query the database that the URL names, or any database.
 fn render_no_database(is_named_in_url: bool) -> Html {
-    let advice = "The page is off unless an administrator sets `console_query: true` for an environment, and it needs a database that you may use.";
+    let advice = "The page is off until an administrator runs `writ environments add NAME --console-query true`, and it needs a database that you may use.";
     let title = if is_named_in_url {
         "You cannot query this database here"
     } else {

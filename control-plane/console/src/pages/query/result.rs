@@ -131,6 +131,7 @@ async fn render_progress(user: &SignedInUser, run: &QueryRun, state: &RunState) 
             .notice.warning.stack {
                 p { strong { (Untrusted(&approval.summary)) } }
                 p { (Message(reason)) }
+                @if !approval.missing_approvers.is_empty() { p { (Message(&approval.missing_approvers)) } }
                 p {
                     "Nothing has changed yet. The statement runs as soon as "
                     (Untrusted(&approvers)) " approves it, even if you close this tab. "
@@ -166,7 +167,7 @@ fn render_script(
                 @let result = step.result.clone().unwrap_or_default();
                 p { span.muted { (step.number) ". " } code { (Excerpt(&step.sql, 100)) } " " (badge(Tone::Neutral, &result.command)) }
                 @for notice in &result.notices { p.notice.info { (Message(notice)) } }
-                @if !result.rows.is_empty() { (render_grid(&result.columns, &result.rows)) }
+                @if !result.rows.is_empty() { (render_grid(&result, &result.rows)) }
                 @if result.has_more_rows { p.hint { "The statement returned more rows than a script shows." } }
             }
         }
@@ -190,7 +191,7 @@ fn render_error(error: &v1::QueryError, is_cancelled_by_user: bool) -> Html {
             p.state { strong { (title) } " " (Message(&error.message)) }
             @if error.is_outcome_unknown { p { "A change may have been committed. Check the audit log before you run it again." } }
             @if !error.hint.is_empty() && !is_cancelled_by_user { p { (Message(&error.hint)) } }
-            @if error.hint.contains("unmasked") || error.hint.contains("writ access request") { p { a href="/request-access" { "Request access" } } }
+            @if error.hint.contains("writ access request") { p { a href="/request-access" { "Request access" } } }
             @if !error.sqlstate.is_empty() {
                 p.hint { "SQLSTATE " (Untrusted(&error.sqlstate)) " " (view::chips(error.rules.split(',').filter(|it| !it.is_empty()))) }
             }
@@ -251,7 +252,7 @@ fn render_success(
         }
 
         (render_result_notes(result))
-        (render_data(data.as_ref(), &result.columns, state))
+        (render_data(data.as_ref(), result, state))
         @if result.has_more_rows {
             p.hint {
                 "The statement has more rows than these "
@@ -285,10 +286,11 @@ fn render_result_notes(result: &v1::QueryResult) -> Html {
 }
 
 /// Renders the values that a statement returned, or the reason why they are not shown.
-fn render_data(data: Option<&ResultData>, columns: &[v1::QueryColumn], state: &RunState) -> Html {
+fn render_data(data: Option<&ResultData>, result: &v1::QueryResult, state: &RunState) -> Html {
+    let columns = &result.columns;
     match data {
         Some(ResultData::Rows(rows)) if is_plan(columns) => render_plan(rows),
-        Some(ResultData::Rows(rows)) if !columns.is_empty() => render_grid(columns, rows),
+        Some(ResultData::Rows(rows)) if !columns.is_empty() => render_grid(result, rows),
         Some(ResultData::Csv(_)) => {
             html! { p.muted { "The file is ready. It has the same masks as this page." } }
         }
@@ -318,15 +320,29 @@ fn is_plan(columns: &[v1::QueryColumn]) -> bool {
     matches!(columns, [only] if ["QUERY PLAN", "EXPLAIN"].contains(&only.name.as_str()))
 }
 
-fn render_grid(columns: &[v1::QueryColumn], rows: &[v1::QueryRow]) -> Html {
+/// Returns true if `column` has the name of a column that the statement read masked, and no other result column has that name.
+fn shows_masks(result: &v1::QueryResult, column: &v1::QueryColumn) -> bool {
+    let suffix = format!(".{}", column.name);
+    result.masked_columns.iter().any(|masked| masked.ends_with(&suffix))
+        && result.columns.iter().filter(|other| other.name == column.name).count() == 1
+}
+
+fn render_grid(result: &v1::QueryResult, rows: &[v1::QueryRow]) -> Html {
+    let columns =
+        Vec::from_iter(result.columns.iter().map(|column| (column, shows_masks(result, column))));
     html! {
         .scroll.grid role="group" aria-label="Rows" tabindex="0" {
             table {
-                thead { tr { @for column in columns {
-                    th.number[column.is_number] scope="col" { @if column.name.is_empty() { "(no name)" } @else { (Untrusted(&column.name)) } }
+                thead { tr { @for (column, is_masked) in &columns {
+                    th.number[column.is_number] scope="col" {
+                        @if column.name.is_empty() { "(no name)" } @else { (Untrusted(&column.name)) }
+                        @if *is_masked { (badge(Tone::Info, "Masked")) }
+                    }
                 } } }
                 tbody { @for row in rows {
-                    tr { @for (value, column) in row.values.iter().zip(columns) { td.number[column.is_number] { (render_value(value)) } } }
+                    tr { @for (value, (column, is_masked)) in row.values.iter().zip(&columns) {
+                        td.number[column.is_number].masked[*is_masked] { (render_value(value)) }
+                    } }
                 } }
             }
         }

@@ -12,6 +12,9 @@ use crate::view::icons::{self, icon};
 use crate::view::text::{Untrusted, sql_block};
 use crate::view::{Tone, badge, pluralize};
 
+/// The most tables for which all schemas start open.
+const UNFOLDED_TABLES_MAX: usize = 25;
+
 /// Returns a name as SQL. Only plain names that are no keyword go without quotes.
 fn quote_name(name: &str, engine: DatabaseEngine) -> String {
     let is_plain = name.starts_with(|it: char| it.is_ascii_lowercase())
@@ -36,24 +39,30 @@ pub(super) fn render_tables(
         Err(error) => return error.render_notice(),
     };
 
-    let has_one_schema = schema.tables.windows(2).all(|pair| pair[0].schema == pair[1].schema);
+    let schemas = Vec::from_iter(schema.tables.chunk_by(|one, other| one.schema == other.schema));
+    let is_short = schemas.len() == 1 || schema.tables.len() <= UNFOLDED_TABLES_MAX;
     html! {
         form method="post" action="/query" data-run {
             (run_fields(user, &database.into()))
             @if schema.tables.is_empty() { p.muted { "No table that you may read matches." } }
-            ul.tables { @for table in &schema.tables { (render_table(table, engine, has_one_schema)) } }
+            ul.tables {
+                @for tables in &schemas {
+                    li {
+                        details open[is_short] {
+                            summary { strong { (Untrusted(&tables[0].schema)) } " " small { (pluralize(tables.len() as u64, "table")) } }
+                            ul.tables { @for table in *tables { (render_table(table, engine)) } }
+                        }
+                    }
+                }
+            }
             @if schema.has_more_tables { p.hint { "There are more tables. Search to find them." } }
         }
     }
 }
 
 /// Renders a table of the schema browser: its columns, and a button that selects its first rows.
-/// `hides_schema` leaves the schema out of the displayed name.
-fn render_table(table: &v1::SchemaTable, engine: DatabaseEngine, hides_schema: bool) -> Html {
-    let name = html! {
-        @if !hides_schema { (Untrusted(&table.schema)) "." }
-        (Untrusted(&table.name))
-    };
+fn render_table(table: &v1::SchemaTable, engine: DatabaseEngine) -> Html {
+    let name = html! { (Untrusted(&table.name)) };
     let preview_sql = format!(
         "SELECT * FROM {}.{} LIMIT 100",
         quote_name(&table.schema, engine),

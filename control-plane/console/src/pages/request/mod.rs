@@ -311,6 +311,7 @@ fn render_head(approval: &v1::Approval, now: i64) -> Html {
                 }
             }
         }
+        @if !approval.missing_approvers.is_empty() { p.notice.warning { (Message(&approval.missing_approvers)) } }
         @if is_pending && !approval.danger.is_empty() { p.notice.bad.danger-notice { strong { "Take care. " } (approval.danger) } }
     }
 }
