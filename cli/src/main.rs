@@ -36,7 +36,7 @@ mod token_exchange;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::FromArgMatches;
 
 use crate::args::{Cli, Command};
 use crate::failure::{CommandOutcome, Failure, Result};
@@ -52,7 +52,8 @@ const WORKER_STACK_BYTES: usize = 16 * 1024 * 1024;
 
 /// Sets up the process, runs the command, and converts its outcome into an exit code.
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let matches = args::grouped_command().get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if let Err(failure) = logging::start(cli.command.is_server()) {
         eprintln!("writ: {failure}");
         return ExitCode::from(failure.exit_code());
@@ -123,6 +124,12 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Init(_) | Command::Dev(_) => Err(planes::client_only_error()),
         #[cfg(feature = "server")]
         Command::Init(init) => setup::init::run(&settings, &init).await,
+        #[cfg(feature = "edge")]
+        Command::Scan { url } => commands::scan::run(settings.format, &url).await,
+        #[cfg(not(feature = "edge"))]
+        Command::Scan { .. } => {
+            Err(Failure::other("this build of writ cannot scan; use the server package"))
+        }
         Command::Join(join) => setup::join(&settings, join).await,
         Command::Apply(apply) => apply::run(&settings, &apply).await,
         Command::Doctor => Ok(doctor::run(&settings).await),

@@ -53,9 +53,14 @@ impl ProgressReporter {
     }
 
     pub(crate) fn report(&self, what: &str, done: u64, all: u64) {
+        self.note(&format!("{what} {done} of {all}"));
+    }
+
+    /// Prints `text`, unless something was printed a moment ago.
+    pub(crate) fn note(&self, text: &str) {
         if self.0.get().elapsed() >= Self::SAID_EVERY {
             self.0.set(std::time::Instant::now());
-            print_note(&format!("{what} {done} of {all}"));
+            print_note(text);
         }
     }
 }

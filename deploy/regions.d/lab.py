@@ -386,7 +386,7 @@ class Lab:
             os.makedirs(os.path.dirname(node.config), exist_ok=True)
             write_private(node.config, toml({"data_dir": node.data, "listen": f"127.0.0.1:{node.port}", "host_names": self.host_names(node),
                                              "console_listen": f"127.0.0.200:{node.port}", **self.lake_options()}))
-            token = json.loads(self.writ("cluster", "invite", "--config", self.nodes[0].config, "--json"))["join_token"]
+            token = json.loads(self.writ("join-token", "control-plane", "--config", self.nodes[0].config, "--json"))["join_token"]
             self.writ("cluster", "join", "--config", node.config, text=token)
         self.start(node)
         number = next(m["id"] for m in self.answer("cluster", "status")["members"] if m["address"] == self.address(node))

@@ -109,10 +109,10 @@ def export(name, begin, end, leavers, *more, framework="soc2"):
 
 def review():
     """An administrator signs for everybody else."""
-    template = run(WRIT, "identities", "review", WRIT_TOKEN=os.environ["WRIT_TOKEN_ADMIN"])
+    template = run(WRIT, "reviews", "accounts", WRIT_TOKEN=os.environ["WRIT_TOKEN_ADMIN"])
     answers = WORK / "answers.csv"
     answers.write_text("\n".join(line.split(",")[0] + ",keep,still here" for line in template.splitlines()[1:]))
-    run(WRIT, "identities", "review", "--answers", str(answers), WRIT_TOKEN=os.environ["WRIT_TOKEN_ADMIN"])
+    run(WRIT, "reviews", "accounts", "--answers", str(answers), WRIT_TOKEN=os.environ["WRIT_TOKEN_ADMIN"])
     events = run(WRIT, "--json", "cluster", "events", WRIT_TOKEN=os.environ["WRIT_TOKEN_ADMIN"]).splitlines()
     reviews = [event["payload"] for event in map(json.loads, events) if event["kind"] == "access_reviewed"]
     assert len(reviews) == 1 and len(reviews[0]["accounts"]) == len(template.splitlines()) - 1, reviews

@@ -13,7 +13,7 @@ COMMANDS = [
     ("control-plane", "cluster backup {work}/backup"),
     ("control-plane", "cluster restore {work}/backup"),
     ("control-plane", "cluster declare-restore"),
-    ("control-plane", "cluster invite"),
+    ("control-plane", "join-token control-plane"),
     ("control-plane", "cluster join"),
     ("control-plane", "cluster recover"),
     ("edge", "edge"),

@@ -10,12 +10,6 @@ pub(crate) enum ClusterCommand {
     ///
     /// Exits with 1 if there is no leader, or if events cannot be shipped to the lake.
     Status,
-    /// Issue a join token for a new control plane node (run on an existing node)
-    Invite {
-        /// Configuration file of this control plane node [default: /etc/writ/control-plane.toml]
-        #[arg(long, value_name = "FILE")]
-        config: Option<PathBuf>,
-    },
     /// Join this machine to a control plane cluster as a learner
     ///
     /// Use this instead of `writ join` if you write the configuration file yourself.

@@ -64,7 +64,7 @@ pub(crate) enum EdgesCommand {
 pub(crate) struct JoinTokenArgs {
     /// Kind of each new node; one token is printed for each
     ///
-    /// Tokens for control plane nodes can be issued only on a control plane machine.
+    /// Tokens for control plane nodes can be issued only on a control plane machine. Their holder receives all keys.
     #[arg(required = true, value_name = "KIND")]
     pub(crate) kinds: Vec<Plane>,
     /// Environment that the edges will serve (required for an edge)
@@ -76,4 +76,7 @@ pub(crate) struct JoinTokenArgs {
     /// Re-enroll this existing node with a new key, for example after a disk loss
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(crate) replace: String,
+    /// Configuration file of this machine's control plane node [default: /etc/writ/control-plane.toml]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<std::path::PathBuf>,
 }

@@ -73,19 +73,6 @@ pub(crate) enum IdentitiesCommand {
         #[arg(long, value_name = "FILE", requires = "local")]
         config: Option<PathBuf>,
     },
-    /// Run an account review: keep or disable each account, and sign off
-    ///
-    /// To review the members of groups, use `writ reviews`.
-    ///
-    /// The review covers all enabled accounts, except your own and those in your delegation chain.
-    ///
-    /// It is interactive on a terminal. Otherwise, without --answers, it prints a CSV file to fill
-    /// in.
-    Review {
-        /// CSV file of answers, one per line: PRINCIPAL,keep|disable,REASON
-        #[arg(long, value_name = "FILE")]
-        answers: Option<PathBuf>,
-    },
     /// Manage the passwords of services
     Password {
         #[command(subcommand)]

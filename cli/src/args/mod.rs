@@ -14,6 +14,7 @@ mod dev;
 mod edges;
 mod environments;
 mod evidence;
+mod help;
 mod identities;
 mod identity_providers;
 mod jobs;
@@ -46,6 +47,7 @@ pub(crate) use dev::{DevArgs, DevCommand, DevStartArgs};
 pub(crate) use edges::{EdgesCommand, JoinTokenArgs};
 pub(crate) use environments::{AddEnvironment, ClientNames, EnvironmentsCommand, StaleBehavior};
 pub(crate) use evidence::{Evidence, EvidenceLimits, Export, Framework, SampledFrom, Trusted};
+pub(crate) use help::grouped_command;
 pub(crate) use identities::{IdentitiesCommand, PasswordCommand};
 pub(crate) use identity_providers::{
     AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup, ProviderPreset,
@@ -53,8 +55,8 @@ pub(crate) use identity_providers::{
 pub(crate) use jobs::{JobsCommand, LineageArgs, RunJob};
 pub(crate) use lake::{EraseArgs, LakeArgs, LakeCommand, LakeKeyCommand};
 pub(crate) use monitoring::{
-    AlertsCommand, DetectionsCommand, DisclosedArgs, DisclosureIndexArgs, ExposureArgs,
-    ReviewDecisionArgs, ReviewSettingsArgs, ReviewsCommand, SearchArgs,
+    AlertFilter, AlertsCommand, DetectionsCommand, DisclosedArgs, DisclosureIndexArgs,
+    ExposureArgs, ReviewDecisionArgs, ReviewSettingsArgs, ReviewsCommand, SearchArgs,
 };
 pub(crate) use policy::{
     ApplyPolicyArgs, ExplainArgs, ObserveArgs, PlanArgs, PlanFormat, PolicyApprovalArgs,
@@ -111,6 +113,14 @@ pub(crate) enum Command {
     /// The token carries the cluster's address, the fingerprint of its CA and a single-use secret. With
     /// a token for a node, this command also writes the node's configuration and starts it.
     Join(JoinArgs),
+    /// Show what Writ would mask in a database, without installing anything
+    ///
+    /// Reads the catalog and a sample of each table. It changes nothing, and prints no values.
+    Scan {
+        /// postgresql://USER:PASSWORD@HOST/DB or mysql://USER:PASSWORD@HOST/DB; the variable keeps it out of the process list
+        #[arg(value_name = "DATABASE-URL", env = "DATABASE_URL", hide_env_values = true)]
+        url: String,
+    },
     /// Make databases, identities, policy and the rest of the configuration match a file
     ///
     /// Shows the difference first. All changes take effect together, or none does.
@@ -261,7 +271,7 @@ pub(crate) enum Command {
     /// Test and apply the SQL rules that watch the audit log
     #[command(subcommand)]
     Detections(DetectionsCommand),
-    /// Review who is in the guarded groups, and remove unneeded access
+    /// Review accounts and group memberships, and remove unneeded access
     #[command(subcommand)]
     Reviews(ReviewsCommand),
     /// Export and verify evidence packs for auditors
@@ -356,9 +366,6 @@ pub(crate) struct LoginArgs {
     /// Authenticate again, even if you are still signed in at the provider
     #[arg(long, conflicts_with_all = ["invitation", "device"])]
     pub(crate) fresh: bool,
-    /// Same as `writ logout`
-    #[arg(long)]
-    pub(crate) forget: bool,
 }
 
 #[derive(Debug, Args)]

@@ -13,6 +13,8 @@ pub(crate) enum AlertsCommand {
         /// Include the recently closed alerts
         #[arg(long)]
         all: bool,
+        #[command(flatten)]
+        filter: AlertFilter,
     },
     /// Show an alert, and where its records are
     Show {
@@ -23,9 +25,11 @@ pub(crate) enum AlertsCommand {
     ///
     /// Administrators and auditors can close an alert, unless it is about them or about their agent.
     Close {
-        /// Numbers of the alerts
-        #[arg(required = true)]
+        /// Numbers of the alerts; or select open alerts with --severity, --rule and --search
+        #[arg(required_unless_present = "AlertFilter", conflicts_with = "AlertFilter")]
         numbers: Vec<u64>,
+        #[command(flatten)]
+        filter: AlertFilter,
         /// What you found out, and what was done
         #[arg(long)]
         reason: String,
@@ -36,6 +40,19 @@ pub(crate) enum AlertsCommand {
         #[arg(long)]
         disable: bool,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AlertFilter {
+    /// Only alerts of this severity
+    #[arg(long, value_parser = ["high", "medium", "low"])]
+    pub(crate) severity: Option<String>,
+    /// Only alerts of this detection rule
+    #[arg(long, value_name = "NAME")]
+    pub(crate) rule: Option<String>,
+    /// Only alerts that contain this text, such as a principal or a database
+    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) search: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -151,7 +168,17 @@ pub(crate) enum ReviewsCommand {
     ///
     /// A membership that comes from your identity provider stays open until the provider has removed it.
     Remove(ReviewDecisionArgs),
-    /// Start a review now
+    /// Keep or disable each account, and sign off
+    ///
+    /// The review covers all enabled accounts, except your own and those in your delegation chain.
+    ///
+    /// It is interactive on a terminal. Otherwise, without --answers, it prints a CSV file to fill in.
+    Accounts {
+        /// CSV file of answers, one per line: PRINCIPAL,keep|disable,REASON
+        #[arg(long, value_name = "FILE")]
+        answers: Option<PathBuf>,
+    },
+    /// Start a review of the memberships now
     ///
     /// Memberships that are still open keep their due date. The next scheduled review is one interval from now.
     Start,

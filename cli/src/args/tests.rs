@@ -60,6 +60,17 @@ fn global_options_are_listed_under_their_own_heading() {
 }
 
 #[test]
+fn the_help_lists_every_command_in_one_group() {
+    let root = Cli::command();
+    let visible = root.get_subcommands().filter(|it| !it.is_hide_set());
+    let mut visible = Vec::from_iter(visible.map(clap::Command::get_name));
+    let mut grouped = super::help::GROUPS.map(|(_, names)| names).concat();
+    visible.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(grouped, visible);
+}
+
+#[test]
 fn the_clap_definition_is_valid() {
     Cli::command().debug_assert();
 }

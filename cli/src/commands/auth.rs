@@ -22,10 +22,6 @@ use crate::{client, engines, federated_login, login_key, token_exchange};
 /// Logs in, and saves the result. Without options, uses the first of these that exists: a given
 /// token, this machine's login key, the identity provider, a pasted token.
 pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Result<CommandOutcome> {
-    if login.forget {
-        return logout(settings).await;
-    }
-
     // `--invitation` without a value reads the invitation from standard input.
     let mut invitation = login.invitation.clone();
     if invitation.as_deref() == Some("") {

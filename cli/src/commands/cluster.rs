@@ -26,10 +26,6 @@ pub(crate) async fn run(
         ClusterCommand::Finalize => finalize_upgrade(settings).await,
 
         // These commands change the cluster's members or their roles.
-        ClusterCommand::Invite { config: path } => {
-            let config = planes::load_given_or_default_path(path.as_deref())?;
-            members::invite(settings, &config).await
-        }
         ClusterCommand::Join { config: path } => {
             let config = planes::load_given_or_default_path(path.as_deref())?;
             members::join(settings, &config).await

@@ -83,9 +83,6 @@ pub(crate) async fn run(
             let reply = admin.confirm_login_key(request).await?.into_inner();
             return print_submit_result(settings, &message, reply);
         }
-        IdentitiesCommand::Review { answers } => {
-            return super::account_reviews::run(settings, answers.as_deref()).await;
-        }
         IdentitiesCommand::Password { command } => return passwords::run(settings, command).await,
     };
 

@@ -1,6 +1,5 @@
 //! The client commands. Most send a request to a server and print the response.
 
-mod account_reviews;
 pub(crate) mod agents;
 pub(crate) mod approvals;
 pub(crate) mod audit;
@@ -26,6 +25,8 @@ pub(crate) mod passwords;
 pub(crate) mod policy;
 mod questions;
 
+#[cfg(feature = "edge")]
+pub(crate) mod scan;
 mod sessions;
 mod stream;
 pub(crate) mod verify;

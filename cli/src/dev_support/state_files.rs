@@ -41,6 +41,20 @@ pub(crate) struct DevSettings {
 }
 
 impl DevSettings {
+    /// Returns settings that are good only for describing the database at `url`.
+    #[cfg(feature = "edge")]
+    pub(crate) fn for_external_database(url: &str) -> Self {
+        Self {
+            port_base: PORT_BASE,
+            database_url: Some(url.to_owned()),
+            postgres_dir: PathBuf::new(),
+            oidc: false,
+            mysql: false,
+            sample_server: None,
+            in_container: false,
+        }
+    }
+
     fn addr_at_port_offset(&self, offset: u16) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.port_base + offset).into()
     }

@@ -1,4 +1,4 @@
-//! Adds machines to the control plane: `writ cluster invite`, `writ cluster join`, and the promotion of
+//! Adds machines to the control plane: `writ join-token control-plane`, `writ cluster join`, and the promotion of
 //! a node that joined by itself.
 
 use std::time::Duration;
@@ -50,21 +50,6 @@ pub(crate) async fn issue_node_join_token(
         ..Default::default()
     };
     Ok(IssuedToken::new(&machine, &join_token, details, expires_at_micros))
-}
-
-/// Runs `writ cluster invite`.
-pub(crate) async fn invite(
-    settings: &ClientSettings,
-    config: &ControlPlaneFile,
-) -> Result<CommandOutcome> {
-    let token = issue_node_join_token(config, 0).await?;
-    let text = format!(
-        "{}\nThis token lets one machine join until {} and receive all keys. Run `writ join` on that machine",
-        token.text,
-        token.expires_at()
-    );
-    print_result(settings.format, &text, &token.to_json());
-    Ok(CommandOutcome::Done)
 }
 
 /// Joins the cluster as a learner, and returns the new node's ID.

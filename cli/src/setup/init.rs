@@ -211,6 +211,7 @@ async fn issue_join_token(
             .await?;
     }
     let args = JoinTokenArgs {
+        config: None,
         kinds: vec![plane],
         environment: environment.to_owned(),
         valid: None,

@@ -92,7 +92,7 @@ impl IssuedToken {
         let (kind, environment) = match plane {
             // A token for a control plane node is issued on the machine of an existing one.
             Plane::ControlPlane => {
-                let config = planes::load_given_or_default_path(None)?;
+                let config = planes::load_given_or_default_path(args.config.as_deref())?;
                 return planes::members::issue_node_join_token(&config, valid_ms).await;
             }
             Plane::Edge => (v1::NodeKind::Edge, args.environment.clone()),

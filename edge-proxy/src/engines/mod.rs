@@ -4,21 +4,28 @@
 
 pub mod mysql;
 pub mod postgres;
+pub mod scan;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tokio::sync::watch;
+use writ_model::Catalog;
 use writ_model::DatabaseName;
-use writ_model::config::DatabaseEngine;
+use writ_model::config::{Database, DatabaseEngine};
+use writ_model::lineage::DerivedColumn;
+use writ_node::Clock;
 
 use crate::ClientTransport;
 use crate::accept::listener::ClientListener;
+use crate::database::DatabaseWatch;
 use crate::database::registry::DatabaseSetup;
 use crate::database::registry::served::ServedDatabase;
+use crate::database::tag_keeper::ClassificationInputs;
 use crate::local_client::{LocalConnector, LocalEngine};
 use crate::supervision::workers::SessionWorkers;
+use crate::upstream::CredentialSources;
 
 /// The protocol that a client of the main port may ask for in its TLS handshake.
 pub(crate) const ALPN_PROTOCOL: &[u8] = writ_edge_postgres::wire::startup::ALPN;
@@ -30,6 +37,18 @@ trait EdgeEngine: LocalEngine {
 
     /// Starts to watch a database.
     fn start_serving(&self, setup: &DatabaseSetup<'_>) -> Arc<dyn ServedDatabase>;
+
+    /// Starts to read a database's catalog and samples, without serving it or changing its roles.
+    fn start_reading(
+        &self,
+        database: Database,
+        credentials: Arc<CredentialSources>,
+        inputs: ClassificationInputs,
+        clock: Clock,
+    ) -> DatabaseWatch;
+
+    /// Returns the columns that the schema fills from others.
+    fn derived_columns(&self, catalog: &Catalog) -> Vec<DerivedColumn>;
 }
 
 fn select_engine(engine: DatabaseEngine) -> &'static dyn EdgeEngine {

@@ -81,6 +81,9 @@ pub(super) fn describe_access_state(approval: &v1::Approval) -> String {
     let group = approval.requested_access().map_or("", |it| &it.group);
     let approvers = writ_model::ApprovalStep::describe_all(&request.steps());
     let state = match access_status_label(approval) {
+        "pending" if !approval.missing_approvers.is_empty() => {
+            format!("is pending, but {}", approval.missing_approvers)
+        }
         "pending" => format!("waits for approval by {approvers}: writ approvals approve {id}"),
         "active" => format!(
             "is active: {who} is in {group} until {}",

@@ -31,7 +31,11 @@ pub(crate) fn print_pending_request(approval: &v1::Approval) {
     let why = request.has_statement().then_some(request.reason);
     for line in why
         .into_iter()
-        .chain([approval.link.clone(), format!("writ approvals {verb} {id}")])
+        .chain([
+            approval.link.clone(),
+            format!("writ approvals {verb} {id}"),
+            approval.missing_approvers.clone(),
+        ])
         .filter(|it| !it.is_empty())
     {
         print_note(&format!("    {line}"));

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 use tokio_stream::StreamExt;
-use writ_model::approval::settings_last;
+use writ_model::approval::statement_preview;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -150,7 +150,7 @@ fn adapt_row_for_table(row: &mut Value, approval: &v1::Approval) {
     }
     row["statement"] = match row["statement"].as_str().unwrap_or_default() {
         "" => row["summary"].clone(),
-        text => json!(settings_last(text)),
+        text => json!(statement_preview(text)),
     };
 }
 
@@ -288,11 +288,12 @@ const FIELDS_BEFORE_IMPACT: [(&str, &str); 18] = [
 ];
 
 /// The fields that follow the report and the reason.
-const FIELDS_AFTER_IMPACT: [(&str, &str); 11] = [
+const FIELDS_AFTER_IMPACT: [(&str, &str); 12] = [
     ("Ticket", "ticket"),
     ("Rules", "rules"),
     ("Confirmation", "confirmation"),
     ("May approve", "approvers"),
+    ("Warning", "missing_approvers"),
     ("Votes", "votes"),
     ("Access ends", "access_ends_at"),
     ("Waiting", "waiting"),
@@ -531,7 +532,7 @@ fn print_approval_update(settings: &ClientSettings, approval: v1::Approval) {
             word("who"),
             word("database"),
             crate::output::format_inline(
-                value["statement"].as_str().map(|it| json!(settings_last(it))).as_ref()
+                value["statement"].as_str().map(|it| json!(statement_preview(it))).as_ref()
             ),
             word("waiting"),
             word("deadline")

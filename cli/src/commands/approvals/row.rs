@@ -95,6 +95,7 @@ fn approval_details(approval: &v1::Approval) -> Value {
     json!({
         "steps": request.steps(),
         "waits_for": approval.waits_for,
+        "missing_approvers": approval.missing_approvers,
         "link": approval.link,
         "ticket": request.ticket,
         "deployment": deployment::deployment_json(approval),

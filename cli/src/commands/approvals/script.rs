@@ -268,11 +268,17 @@ pub(crate) async fn wait_for_decision(admin: &mut AdminClient, id: &str) -> Resu
 }
 
 async fn poll_until_decided(admin: &mut AdminClient, id: &str) -> Result<v1::Approval> {
+    let mut has_warned = false;
     loop {
         let request = v1::ShowApprovalRequest { id: id.to_owned() };
         let approval = admin.show_approval(request).await?.into_inner();
         if approval.status() != v1::ApprovalStatus::Pending {
             return Ok(approval);
+        }
+
+        if !has_warned && !approval.missing_approvers.is_empty() {
+            eprintln!("warning: {}", approval.missing_approvers);
+            has_warned = true;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

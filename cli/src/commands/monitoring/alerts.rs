@@ -1,9 +1,10 @@
 //! `writ alerts`: lists, shows and closes alerts.
 
 use serde_json::{Value, json};
+use writ_model::detection::Remedy;
 use writ_proto::v1;
 
-use crate::args::AlertsCommand;
+use crate::args::{AlertFilter, AlertsCommand};
 use crate::client::{self, MonitoringClient};
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{
@@ -19,12 +20,26 @@ pub(crate) async fn run(
 ) -> Result<CommandOutcome> {
     let mut client = client::connect_monitoring(settings).await?;
     match command {
-        AlertsCommand::List { all } => list(settings.format, &mut client, all).await?,
+        AlertsCommand::List { all, filter } => {
+            list(settings.format, &mut client, all, &filter).await?
+        }
         AlertsCommand::Show { number } => {
             let alert = fetch(&mut client, number).await?;
             show(settings.format, &alert);
         }
-        AlertsCommand::Close { numbers, reason, end_sessions, disable } => {
+        AlertsCommand::Close { mut numbers, filter, reason, end_sessions, disable } => {
+            if numbers.is_empty() {
+                numbers.extend(
+                    fetch_matching(&mut client, false, &filter)
+                        .await?
+                        .iter()
+                        .map(|alert| alert.number),
+                );
+            }
+            if numbers.is_empty() {
+                return Err(Failure::other("no open alert matches"));
+            }
+
             let wants_containment = end_sessions || disable;
             let mut lines = Vec::new();
             for &number in &numbers {
@@ -102,8 +117,27 @@ async fn contain(
     Ok(())
 }
 
-async fn list(format: OutputFormat, client: &mut MonitoringClient, all: bool) -> Result<()> {
-    let alerts = client.list_alerts(v1::ListAlertsRequest { all }).await?.into_inner().alerts;
+async fn fetch_matching(
+    client: &mut MonitoringClient,
+    all: bool,
+    filter: &AlertFilter,
+) -> Result<Vec<v1::Alert>> {
+    let AlertFilter { severity, rule, search } = filter;
+    let [severity, rule, search] =
+        [severity, rule, search].map(|it| it.as_deref().unwrap_or_default());
+
+    let mut alerts = client.list_alerts(v1::ListAlertsRequest { all }).await?.into_inner().alerts;
+    alerts.retain(|alert| alert.matches(severity, rule, search));
+    Ok(alerts)
+}
+
+async fn list(
+    format: OutputFormat,
+    client: &mut MonitoringClient,
+    all: bool,
+    filter: &AlertFilter,
+) -> Result<()> {
+    let alerts = fetch_matching(client, all, filter).await?;
     let columns = [
         ("ALERT", "number"),
         ("SEVERITY", "severity"),
@@ -141,6 +175,7 @@ fn show(format: OutputFormat, alert: &v1::Alert) {
         ("State", "state"),
         ("Closed", "closed_at"),
         ("Reason", "close_reason"),
+        ("What to do", "remedy"),
     ];
     print_object(format, &fields, &alert_to_json(alert));
 
@@ -165,5 +200,6 @@ fn alert_to_json(alert: &v1::Alert) -> Value {
         "last_seen": format_ago(alert.last_seen_at_micros, now_micros()), "count": alert.count, "records": alert.records,
         "sessions": alert.sessions, "state": state, "closed_by": alert.closed_by,
         "closed_at": format_time(alert.closed_at_micros), "close_reason": alert.close_reason,
+        "remedy": Remedy::for_alert(&alert.rule, &alert.title).advice,
     })
 }

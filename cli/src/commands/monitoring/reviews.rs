@@ -1,4 +1,4 @@
-//! `writ reviews`: access reviews of the members of guarded groups.
+//! `writ reviews`: access reviews of accounts, and of the members of guarded groups.
 
 use serde_json::{Value, json};
 use writ_model::DurationMs;
@@ -24,6 +24,9 @@ pub(crate) async fn run(
         ReviewsCommand::List { all } => list(settings.format, client, all).await?,
         ReviewsCommand::Keep(members) => decide(settings, client, members, false).await?,
         ReviewsCommand::Remove(members) => decide(settings, client, members, true).await?,
+        ReviewsCommand::Accounts { answers } => {
+            return super::account_reviews::run(settings, answers.as_deref()).await;
+        }
         ReviewsCommand::Start => start(settings.format, client).await?,
         ReviewsCommand::Settings(changes) => change_settings(settings, client, changes).await?,
     }

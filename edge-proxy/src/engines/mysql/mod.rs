@@ -11,16 +11,22 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use writ_model::Catalog;
 use writ_model::DatabaseName;
-use writ_model::config::DatabaseEngine;
+use writ_model::config::{Database, DatabaseEngine};
+use writ_model::lineage::DerivedColumn;
+use writ_node::Clock;
 
 use self::accept::MysqlAcceptor;
 use self::database::served::MysqlDatabase;
 use super::{ClientPort, EdgeEngine, PortServices};
 use crate::ClientTransport;
 use crate::accept::listener::ClientListener;
+use crate::database::DatabaseWatch;
 use crate::database::registry::DatabaseSetup;
 use crate::database::registry::served::ServedDatabase;
+use crate::database::tag_keeper::ClassificationInputs;
+use crate::upstream::CredentialSources;
 
 const ENGINE: DatabaseEngine = DatabaseEngine::Mysql;
 
@@ -35,6 +41,20 @@ impl EdgeEngine for MysqlEngine {
 
     fn start_serving(&self, setup: &DatabaseSetup<'_>) -> Arc<dyn ServedDatabase> {
         MysqlDatabase::start(setup)
+    }
+
+    fn start_reading(
+        &self,
+        database: Database,
+        credentials: Arc<CredentialSources>,
+        inputs: ClassificationInputs,
+        clock: Clock,
+    ) -> DatabaseWatch {
+        database::start_watching(database, credentials, inputs, None, clock, None)
+    }
+
+    fn derived_columns(&self, catalog: &Catalog) -> Vec<DerivedColumn> {
+        Vec::from_iter(writ_model::lineage::generated_columns(catalog.implicit_code()))
     }
 }
 

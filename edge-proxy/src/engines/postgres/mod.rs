@@ -11,15 +11,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use writ_model::config::DatabaseEngine;
+use writ_model::Catalog;
+use writ_model::config::{Database, DatabaseEngine};
+use writ_model::lineage::DerivedColumn;
+use writ_node::Clock;
 
 use self::accept::script_client::serve_session_or_script;
 use self::database::served::PostgresDatabase;
 use super::{ClientPort, EdgeEngine, PortServices};
 use crate::ClientTransport;
 use crate::accept::listener::ClientListener;
+use crate::database::DatabaseWatch;
 use crate::database::registry::DatabaseSetup;
 use crate::database::registry::served::ServedDatabase;
+use crate::database::tag_keeper::ClassificationInputs;
+use crate::upstream::CredentialSources;
 
 const ENGINE: DatabaseEngine = DatabaseEngine::Postgresql;
 
@@ -38,6 +44,20 @@ impl EdgeEngine for PostgresEngine {
 
     fn start_serving(&self, setup: &DatabaseSetup<'_>) -> Arc<dyn ServedDatabase> {
         PostgresDatabase::start(setup)
+    }
+
+    fn start_reading(
+        &self,
+        database: Database,
+        credentials: Arc<CredentialSources>,
+        inputs: ClassificationInputs,
+        clock: Clock,
+    ) -> DatabaseWatch {
+        database::start_reading(database, credentials, inputs, clock)
+    }
+
+    fn derived_columns(&self, catalog: &Catalog) -> Vec<DerivedColumn> {
+        writ_postgres::derived_columns(catalog)
     }
 }
 

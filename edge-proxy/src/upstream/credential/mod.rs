@@ -75,6 +75,11 @@ impl CredentialSources {
         })
     }
 
+    /// Returns sources that have only the files in `dir`.
+    pub(crate) fn in_directory(dir: PathBuf) -> Self {
+        Self { dir, ..Self::default() }
+    }
+
     /// Returns the login that a cloud provider issues or stores for `database`.
     async fn fetch_cloud_login(
         &self,

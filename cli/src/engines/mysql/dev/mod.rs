@@ -122,7 +122,7 @@ impl MysqlTarget {
 /// Returns the usage error for a `--database-url` that has `problem`.
 fn invalid_url(problem: &str) -> Failure {
     Failure::usage(format!(
-        "--database-url {problem}; use mysql://USER:PASSWORD@HOST:PORT/DB?ssl-mode=VERIFY_IDENTITY&ssl-ca=FILE"
+        "the database URL {problem}; use mysql://USER:PASSWORD@HOST:PORT/DB?ssl-mode=VERIFY_IDENTITY&ssl-ca=FILE"
     ))
 }
 

@@ -18,7 +18,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// the URL leaves it to the server. Fails for a mode that the edge could only weaken.
 pub(super) fn parse_external_url(url: &str) -> Result<(PgTarget, Option<v1::UpstreamTls>)> {
     let mut url = url::Url::parse(url).map_err(|_| {
-        Failure::usage("invalid --database-url; use postgresql://USER:PASSWORD@HOST:PORT/DB")
+        Failure::usage("invalid database URL; use postgresql://USER:PASSWORD@HOST:PORT/DB")
     })?;
 
     let ssl_mode = pg_client::url_parameter(&url, "sslmode");
@@ -63,11 +63,11 @@ fn upstream_tls(
         // The remaining known modes ask for a verification, but have no CA file for it.
         (Some("verify-ca"), _) | (None | Some("require" | "prefer" | "allow"), Some(_)) => {
             Err(Failure::usage(
-                "--database-url names no CA file; add sslrootcert=FILE, or use sslmode=verify-full",
+                "the database URL names no CA file; add sslrootcert=FILE, or use sslmode=verify-full",
             ))
         }
         (Some(mode), _) => Err(Failure::usage(format!(
-            "unknown sslmode \"{mode}\" in --database-url; use verify-full, verify-ca, require, prefer or disable"
+            "unknown sslmode \"{mode}\" in the database URL; use verify-full, verify-ca, require, prefer or disable"
         ))),
     }
 }
@@ -83,7 +83,7 @@ pub(super) async fn offers_tls(PgTarget { host, port, .. }: &PgTarget) -> Result
         tokio::time::timeout(PROBE_TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into()));
     answer.map(|answer| answer == b'S').map_err(|error| {
         Failure::other(format!(
-            "the database at {host}:{port} cannot be reached: {error}; check --database-url"
+            "the database at {host}:{port} cannot be reached: {error}; check the URL"
         ))
     })
 }

@@ -341,7 +341,7 @@ impl CatalogSource for MysqlCatalogSource {
 }
 
 /// Starts watching a MySQL or MariaDB server. Errors are logged, and the task retries indefinitely.
-fn start_watching(
+pub(super) fn start_watching(
     database: Database,
     credentials: Arc<CredentialSources>,
     classification: ClassificationInputs,

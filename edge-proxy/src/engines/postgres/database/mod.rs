@@ -14,14 +14,17 @@ pub(super) mod session_connection;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use writ_model::config::BEHIND_POOLER_REASON;
+use writ_model::config::{BEHIND_POOLER_REASON, Database};
+use writ_node::Clock;
 
 use super::upstream::{QueryError, UpstreamConnection, connect, is_from_pooler};
-use crate::database::STATEMENT_TIMEOUT;
 use crate::database::sample::ClassifierFailed;
-use crate::upstream::{ConnectError, ConnectLimits, ConnectTarget, ResultRow};
+use crate::database::tag_keeper::ClassificationInputs;
+use crate::database::{DatabaseWatch, STATEMENT_TIMEOUT};
+use crate::upstream::{ConnectError, ConnectLimits, ConnectTarget, CredentialSources, ResultRow};
 
 pub use self::estimate::{EstimateRequest, estimate_rows, estimate_rows_without_values};
 
@@ -56,6 +59,24 @@ pub(crate) enum PostgresReadError {
     Classifier(#[from] ClassifierFailed),
     #[error("{BEHIND_POOLER_REASON}")]
     Pooler,
+}
+
+/// Starts to read a database's catalog and samples, without following any roles.
+pub(super) fn start_reading(
+    database: Database,
+    credentials: Arc<CredentialSources>,
+    inputs: ClassificationInputs,
+    clock: Clock,
+) -> DatabaseWatch {
+    catalog_reader::start_watching(
+        database,
+        Default::default(),
+        credentials,
+        inputs,
+        clock,
+        None,
+        None,
+    )
 }
 
 /// Opens a session of the edge's own: read-only, with only `pg_catalog` in its search path, and with timeouts.

@@ -1,4 +1,4 @@
-//! `writ identities review`: an account review, in which an administrator keeps or disables each
+//! `writ reviews accounts`: an account review, in which an administrator keeps or disables each
 //! account and signs off on the list as it was shown.
 
 use std::collections::BTreeMap;
@@ -8,8 +8,8 @@ use std::path::Path;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::print_submit_result;
 use crate::client;
+use crate::commands::databases::print_submit_result;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::{print_note, say};
 use crate::settings::ClientSettings;
