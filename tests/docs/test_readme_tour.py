@@ -1,4 +1,4 @@
-"""Runs the shell commands in README.md against `writ dev`, and compares their output with what the README shows.
+"""Runs the shell commands in README.md and docs/more-to-try.md against `writ dev`, and compares their output with what the README shows.
 
 A command is a line that starts with `$ ` in a code block, followed by its output. In a shell block without prompts every
 line is a command. Each output line in the README must appear in the real output; IDs, times and counts of records may
@@ -16,7 +16,7 @@ import pytest
 
 from testkit import browser, tools
 from testkit.dev import RULE_IS_ON, until
-from testkit.paths import README, REGIONS_SCRIPT
+from testkit.paths import README, REGIONS_SCRIPT, ROOT
 from testkit.ports import reserve_ports
 
 # After a region is cut off, the three remaining nodes must answer each other within an election timeout.
@@ -135,7 +135,8 @@ def terminal(new_dev):
 
 
 def test_the_readme_tour_works_as_written(terminal):
-    commands = [command for command in commands_in(README.read_text(encoding="utf-8")) if not NOT_RUN.fullmatch(command.line)]
+    text = "\n".join(page.read_text(encoding="utf-8") for page in (README, ROOT / "docs/more-to-try.md"))
+    commands = [command for command in commands_in(text) if not NOT_RUN.fullmatch(command.line)]
     unknown = [command.line for command in commands if not RUNNABLE.match(command.line)]
     assert not unknown, "README.md has commands that this test does not know how to run"
     assert sum(bool(command.output) for command in commands) >= 5, f"the tour was not found: {commands}"

@@ -1,7 +1,7 @@
 """The driver matrix: each driver's program runs a list of checks ("cells") through the edge and directly.
 
 A program prints one JSON line per cell. A cell passes if both results are equal, or if NAMED explains the difference.
-`Matrix.report` produces the tables of docs/guides/drivers.md.
+`Matrix.report` produces the figures of docs/guides/drivers.md.
 """
 
 import collections

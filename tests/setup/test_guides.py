@@ -262,12 +262,16 @@ def policy(page, site):
     page.run(ada, "rollback")
     shows(site("dora"), psql("SELECT count(*) FROM orders"), "2000")
 
-    ada.output("writ identities add service:chat")
-    page.run(ada, "observe")
+
+def existing_application(page, site):
+    ada = site("ada")
+    ada.write("writ.yaml", page.block("yaml"))
+    for text in "apply -f", "password set", "observe":
+        page.run(ada, text)
     shows(ada, "PGPASSWORD=$(writ token issue service:chat --for edge/prod) timeout --signal INT 10 "
                f"psql -h writ.example.org -p {site.block + 1} -U chat shop -c 'UPDATE products SET weight = 2'", "UPDATE 120")
     shows(ada, page.take("suggest")[0] + " && cat policies/chat.cedar", "@exempt_from")
-    page.run(ada, "apply")
+    page.run(ada, "policy apply")
     page.run(ada, "--stop")
 
 
@@ -312,7 +316,8 @@ PAGES = {
     "guides/approving": approving, "guides/migrations": migrations, "guides/templates": templates,
     "guides/temporary-access": temporary_access, "guides/agents": agents, "guides/changes": changes,
     "reference/questions": audit,
-    "guides/policy": policy, "guides/evidence": evidence, "guides/mysql": mysql,
+    "guides/policy": policy, "guides/existing-application": existing_application,
+    "guides/evidence": evidence, "guides/mysql": mysql,
 }
 
 
