@@ -218,6 +218,17 @@ def test_a_count_is_no_disclosure_and_a_row_with_a_document_is_certain(dev):
     assert search("b" + email(dev, 20)) == [{"mark_plain_row"}, {"mark_plain_max"}]
 
 
+def test_a_value_in_a_sentence_is_at_least_possible(dev):
+    texts = {"card": "My card 4095028025674895 was charged twice", "joined": "请联系x2@corp.example.com谢谢"}
+    for number, (name, text) in enumerate(texts.items(), 17):
+        dev.direct(f"UPDATE support_tickets SET body = '{text}' WHERE id = {number}")
+        dev.psql("ADMIN", f"SELECT 1 AS mark_sentence_{name}, body FROM support_tickets WHERE id = {number}")
+    wait_for_lake(dev)
+
+    assert "mark_sentence_card" in markers(disclosed(dev, "4095028025674895", "--tag", "payment.card")[1])
+    assert "mark_sentence_joined" in markers(disclosed(dev, "x2@corp.example.com")[1])
+
+
 def test_reads_that_hide_their_origin_are_possible(dev):
     value, row = email(dev, 12), "FROM customers c WHERE id = 12"
     received = [dev.psql("ADMIN", *commands, check=False) for commands in [

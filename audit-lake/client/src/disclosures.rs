@@ -151,7 +151,7 @@ impl LakeReader {
     ///
     /// A disclosure is a row that records what a statement returned. It is certain if it lists one
     /// of the digests, and possible if its `possible` column says that its list may be incomplete.
-    /// Unless `tags` is empty, possible disclosures are listed only for those tags.
+    /// Unless `tags` is empty, possible disclosures are listed only for those tags, and for documents.
     pub async fn find_disclosed(
         &self,
         digests: &BTreeMap<String, Vec<String>>,
@@ -171,7 +171,11 @@ impl LakeReader {
 
         let has_tag = match tags {
             [] => "true".to_owned(),
-            tags => format!("tag IN ({})", sql_list(tags.iter().map(String::as_str))),
+            // A document is recorded under one tag, but it can hold any kind of value.
+            tags => format!(
+                "(possible = 'format' OR tag IN ({}))",
+                sql_list(tags.iter().map(String::as_str))
+            ),
         };
 
         // A statement with both kinds of disclosure must be listed only as certain. The search for

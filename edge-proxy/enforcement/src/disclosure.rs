@@ -21,7 +21,7 @@ const IDENTIFIER_BYTES_MAX: usize = 64;
 /// The longest document or sentence that is searched for addresses, in bytes.
 const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
 /// The fewest digits of an identifier such as a national ID.
-const IDENTIFIER_DIGITS_MIN: usize = 4;
+const IDENTIFIER_DIGITS_MIN: usize = 6;
 /// The number of digests for which an idle session keeps memory.
 const IDLE_DIGESTS_MAX: usize = 16;
 
@@ -164,7 +164,8 @@ impl DisclosureCollector {
         let Some(text) = text.map(str::trim).filter(|it| it.len() <= DOCUMENT_BYTES_MAX) else {
             return progress.note_possible(PossibleDisclosure::Format);
         };
-        if text.len() <= VALUE_BYTES_MAX && is_single_value(text) {
+        let is_exact = is_single_value(text) && (!text.contains('@') || is_plain_address(text));
+        if text.len() <= VALUE_BYTES_MAX && is_exact {
             return add_digest(text, progress);
         }
 
@@ -304,21 +305,27 @@ fn addresses_in(text: &str) -> impl Iterator<Item = &str> {
     words.map(|word| word.trim_matches(['.', '!', '?', '\'']))
 }
 
+/// Returns true if `text` is one address, and shows no sign of other words that touch it.
+fn is_plain_address(text: &str) -> bool {
+    text.matches('@').count() == 1
+        && text.starts_with(char::is_alphanumeric)
+        && text.ends_with(char::is_alphanumeric)
+        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "@._+-'".contains(letter))
+        && !text.contains("..")
+        && !text.contains("--")
+}
+
 /// Returns true if a document or a sentence may have an indexed value that [`addresses_in`] does not return exactly.
 fn may_hide_value(text: &str, signs: ValueSigns) -> bool {
-    let is_plain = |address: &str| {
-        address.matches('@').count() == 1
-            && address.starts_with(char::is_alphanumeric)
-            && address.ends_with(char::is_alphanumeric)
-            && address.chars().all(|letter| letter.is_alphanumeric() || "@._+-".contains(letter))
-    };
+    // Only quotes and angle brackets show where an address starts and ends.
+    let mut parts = text.split(['"', '<', '>']);
+    let has_loose_address = parts.any(|part| part.contains('@') && !is_plain_address(part));
     let has_encoded_address = text.contains("\\u0040") || text.contains("%40");
-    if has_encoded_address || !addresses_in(text).all(is_plain) {
+    if has_loose_address || has_encoded_address {
         return true;
     }
 
     match signs {
-        ValueSigns::Address => false,
         ValueSigns::AddressOrDigits => {
             text.chars().filter(|it| it.is_numeric()).count() >= IDENTIFIER_DIGITS_MIN
         }
@@ -335,8 +342,7 @@ mod tests {
         let document =
             r#"{"email": true, "to": ["ada@example.com", "Bo <bo@example.com>"], "since": 2024}"#;
         assert_eq!(Vec::from_iter(addresses_in(document)), ["ada@example.com", "bo@example.com"]);
-        assert!(!may_hide_value(document, ValueSigns::Address));
-        assert!(may_hide_value(document, ValueSigns::AddressOrDigits));
+        assert!(!may_hide_value(document, ValueSigns::AddressOrDigits));
         assert!(may_hide_value("VIP, free shipping", ValueSigns::Anything));
 
         for text in [
@@ -344,8 +350,12 @@ mod tests {
             "see ?to=ada@example.com&x",
             "to ada%40example.com",
             "a@b.c/d@e.f x",
+            "My card 4095 0280 2567 4895 was charged twice",
+            "write to ada@example.com.Thanks",
+            "wait...ada@example.com",
+            r#"{"note": "请联系ada@example.com谢谢"}"#,
         ] {
-            assert!(may_hide_value(text, ValueSigns::Address), "{text}");
+            assert!(may_hide_value(text, ValueSigns::AddressOrDigits), "{text}");
         }
     }
 

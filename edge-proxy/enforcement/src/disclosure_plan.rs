@@ -32,8 +32,6 @@ impl ValueFlow {
 /// The signs by which a document or a sentence shows that it has an indexed value. Later variants cover the earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ValueSigns {
-    /// Every value is an e-mail address.
-    Address,
     /// Every value is an address, or has several digits.
     AddressOrDigits,
     /// Any text can be a value.
@@ -43,8 +41,7 @@ pub(crate) enum ValueSigns {
 impl ValueSigns {
     fn of_tag(tag: &Tag) -> Self {
         match tag.as_str() {
-            "pii.email" => Self::Address,
-            "pii.national_id" | "pii.phone" | "payment.card" | "payment.iban" => {
+            "pii.email" | "pii.national_id" | "pii.phone" | "payment.card" | "payment.iban" => {
                 Self::AddressOrDigits
             }
             _ => Self::Anything,
