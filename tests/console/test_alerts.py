@@ -40,7 +40,7 @@ def test_the_incident_of_the_demo_reaches_a_webhook_and_is_handled_in_the_consol
     ada.get_by_role("link", name="Agent's write refused").click()
     alert_url = ada.url
     assert alert_url == message["url"] and violations(ada) == []
-    ada.get_by_role("link", name="UPDATE orders").click()
+    ada.get_by_role("link", name="UPDATE ").first.click()
     shows(ada, "Answer support ticket 42")
     assert sign_in("DEVELOPER").goto(alert_url).status == 403
 
@@ -63,8 +63,10 @@ def test_the_incident_of_the_demo_reaches_a_webhook_and_is_handled_in_the_consol
 def test_the_ordinary_traffic_of_the_demo_matches_no_rule(dev):
     until("the demo's traffic", lambda: int(dev.psql_lake("SELECT count(*) FROM statements")) >= 150, 300, interval=2)
     found = {it["name"]: len(as_json(dev, "detections", "test", it["name"])) for it in as_json(dev, "detections", "list")}
-    assert {name: count for name, count in found.items() if count and name != "first-unmasked-access"} == {INCIDENT: 1}
-    assert [it for it in alerts(dev) if it["rule"] != "first-unmasked-access"] == []
+    # The demo also leaves a pipeline's write in the inbox, where it expires after some minutes.
+    expected = {"first-unmasked-access", "service-held"}
+    assert {name: count for name, count in found.items() if count and name not in expected} == {INCIDENT: 1}
+    assert found["service-held"] <= 1 and [it for it in alerts(dev) if it["rule"] not in expected] == []
 
 
 def test_alerts_are_filtered_and_closed_together(dev, sign_in):

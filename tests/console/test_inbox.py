@@ -19,7 +19,7 @@ def deny(dev, held):
 
 def test_a_held_delete_appears_and_is_approved_with_the_keyboard(dev, sign_in):
     page = sign_in("DBA1", "/inbox")
-    shows(page, "Nothing is waiting for you")
+    shows(page, "No request is waiting for you")
     held = dev.hold("/* INC-214 reset the import */ DELETE FROM order_items")
     shows(page, SENTENCE)
     assert page.title().startswith("(1) ")

@@ -126,11 +126,11 @@ def test_the_audit_log_opens_on_sessions_and_folds_the_noise_of_a_driver(dev, si
     sessions = page.url
 
     page.get_by_role("link", name="FROM scratch").click()
-    shows(page, "120 times")
-    assert page.locator(".timeline code").count() == 3
+    shows(page, "120 times, 120 rows in total")
+    assert page.locator(".timeline a code").count() == 3
     page.get_by_role("link", name="Show every statement").click()
     shows(page, "pg_namespace")
-    assert page.locator(".timeline code").count() == 123
+    assert page.locator(".timeline a code").count() == 123
 
     page.goto(sessions)
     page.get_by_role("link", name="Statements", exact=True).click()

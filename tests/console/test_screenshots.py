@@ -34,7 +34,7 @@ def test_the_pictures_of_the_readme_are_made_from_the_demo(dev, sign_in, tmp_pat
     dana.locator(".tables summary", has_text="customers").click()
     save(dana, "query")
 
-    held = dev.hold("/* INC-214 reset the import */ DELETE FROM order_items", marker="INC-214")
+    held = dev.hold("/* INC-214 reset the import */ DELETE FROM order_items", marker="reset the import")
     dba = sign_in("DBA1", f"/approvals/{held.id}", **WINDOW)
     shows(dba, "Approve: delete up to")
     dba.get_by_text("Looking up").wait_for(state="hidden")

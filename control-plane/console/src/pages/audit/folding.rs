@@ -1,7 +1,7 @@
 //! Lists statements without the noise of drivers and ORMs: it folds repeats, and hides catalog queries.
 
 use maud::{Html, html};
-use writ_model::text::format_thousands;
+use writ_model::text::{format_thousands, pluralize};
 
 use crate::error::PageResult;
 use crate::lake::{LakeRow, LakeSession};
@@ -9,7 +9,7 @@ use crate::lake::{LakeRow, LakeSession};
 /// The condition on `statements` for a query that only reads definitions. Statistics and logins are not definitions.
 pub(super) const CATALOG_QUERY_CONDITION: &str = "coalesce(statement_kinds = 'select' AND decision IN ('allow', 'mask') \
     AND coalesce(opaque, '') = '' AND relations_read ~ '^((pg_catalog|information_schema)[.][^,]*(,|$))+$' \
-    AND relations_read !~* 'stat|authid|shadow|process|lock', false)";
+    AND relations_read !~* 'stat|authid|shadow|process|lock|mapping|subscription|largeobject|foreign', false)";
 
 /// An SQL expression that is equal for statements of a session that differ only in their values.
 const SHAPE: &str = "concat(session_id, decision, effect, sqlstate, approval_id, facts, \
@@ -47,12 +47,14 @@ impl StatementList<'_> {
         let Some(last_run) = runs.last() else { return Ok((Vec::new(), None)) };
         let end = has_more.then(|| last_run.number(end_column));
 
-        // Each run is shown as its first statement.
+        // Each run is shown as its first statement, with the rows of all: a large read must not hide behind a small one.
         let indexes = Vec::from_iter(runs.iter().map(|run| run.number("oldest")));
         let mut rows = load_by_index(lake, columns, &indexes, order).await?;
         for row in &mut rows {
             let run = runs.iter().find(|run| run.text("oldest") == row.text("lake_index"));
-            row.set_text("repeats", run.map_or("", |run| run.text("n")));
+            let Some(run) = run.filter(|run| run.number("n") > 1) else { continue };
+            row.set_text("repeats", run.text("n"));
+            row.set_text("rows", run.text("total_rows"));
         }
         Ok((rows, end))
     }
@@ -69,10 +71,11 @@ impl StatementList<'_> {
 
         format!(
             "WITH listed AS (SELECT * FROM {from_where} AND NOT {CATALOG_QUERY_CONDITION} ORDER BY lake_index {order} LIMIT {FOLDED_MAX}), \
-             shaped AS (SELECT lake_index, {SHAPE} AS shape FROM listed), \
-             marked AS (SELECT lake_index, CASE WHEN shape = lag(shape) OVER (ORDER BY lake_index) THEN 0 ELSE 1 END AS is_new FROM shaped), \
-             runs AS (SELECT lake_index, sum(is_new) OVER (ORDER BY lake_index) AS run FROM marked) \
-             SELECT min(lake_index) AS oldest, max(lake_index) AS newest, count(*) AS n FROM runs GROUP BY run ORDER BY 1 {order} LIMIT {limit}"
+             shaped AS (SELECT lake_index, rows, {SHAPE} AS shape FROM listed), \
+             marked AS (SELECT lake_index, rows, CASE WHEN shape = lag(shape) OVER (ORDER BY lake_index) THEN 0 ELSE 1 END AS is_new FROM shaped), \
+             runs AS (SELECT lake_index, rows, sum(is_new) OVER (ORDER BY lake_index) AS run FROM marked) \
+             SELECT min(lake_index) AS oldest, max(lake_index) AS newest, count(*) AS n, sum(rows) AS total_rows \
+             FROM runs GROUP BY run ORDER BY 1 {order} LIMIT {limit}"
         )
     }
 }
@@ -98,7 +101,14 @@ pub(super) async fn load_by_index(
 
 /// Renders the number of statements that a row stands for, if there are several.
 pub(super) fn render_repeats(row: &LakeRow) -> Html {
-    html! { @if row.number("repeats") > 1 { " " span.kind { (format_thousands(row.number("repeats"))) " times" } } }
+    html! {
+        @if row.number("repeats") > 1 {
+            " " span.kind {
+                (format_thousands(row.number("repeats"))) " times"
+                @if row.number("rows") > 0 { ", " (pluralize(row.number("rows"), "row")) " in total" }
+            }
+        }
+    }
 }
 
 /// Renders the link that shows or hides the noise. `url` takes the value of the parameter `all`.
