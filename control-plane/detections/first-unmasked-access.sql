@@ -14,9 +14,11 @@ WITH reads AS (
     WHERE lake_index >= :history_record AND operation = 'read' AND effect = 'forwarded' AND NOT masked AND tag NOT LIKE 'system.%'
       AND actor_kind <> 'service'
 ), grants AS (
-    SELECT time, payload::jsonb ->> 'id' AS member, to_timestamp((payload::jsonb ->> 'until')::bigint / 1000000) AS until
+    SELECT min(time) AS time, payload::jsonb ->> 'id' AS member,
+        min(CASE WHEN kind = 'access_revoked' THEN time ELSE to_timestamp((payload::jsonb ->> 'until')::bigint / 1000000) END) AS until
     FROM control_events
-    WHERE kind = 'access_granted' AND lake_index >= :history_record
+    WHERE kind IN ('access_granted', 'access_revoked') AND lake_index >= :history_record
+    GROUP BY payload::jsonb ->> 'id', payload::jsonb ->> 'request'
 ), latest AS (
     SELECT min(r.time) AS time, min(lake_index) AS lake_index, actor_user, max(on_behalf_of) AS on_behalf_of, environment, database,
         max(session_id) AS session_id, schema_name, relation_name
