@@ -27,7 +27,7 @@ def test_scan_reports_the_columns_that_an_edge_masks_and_no_value(dev, site, nam
 
     classified = dev.writ("databases", "classify", name, token="ADMIN").stdout
     masked = {it["column"] for it in report["masked"]}
-    assert len(masked) > 8 and masked == set(re.findall(r"^ (\w+\.\w+\.\w+) +(?! |untrusted)", classified, re.M))
+    assert len(masked) > 8 and masked == set(re.findall(r"^ (\w+\.\w+\.\w+) +(?! |untrusted|harmless)", classified, re.M))
     assert f"would mask {len(masked)} of {report['columns']} columns" in text and "Connection without TLS" in text
     assert not SSN.search(text) and "@example" not in text
     assert dev.direct(OBJECTS) == before and laptop.files() == []

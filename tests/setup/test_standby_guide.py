@@ -64,7 +64,7 @@ def test_a_standby_is_added_to_an_installation_and_promoted(site):
     west.output("writ lake key rotate")
     west.restart("lake")
     until("the standby to notice", lambda: "checkpoint key was rotated" in east.log_path("lake").read_text())
-    assert "a newer one" in west.run(import_key, old_key).stderr
+    assert "does not verify this lake's checkpoint" in west.run(import_key, old_key).stderr
     east.output(import_key, west.output(export_key))
     east.restart("lake")
     dora.output(psql("SELECT 3 AS after_the_rotation"))

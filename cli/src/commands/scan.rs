@@ -73,11 +73,7 @@ fn print_report(format: OutputFormat, database: &Database, scan: &DatabaseScan) 
     }
 
     let tables = pluralize(table_count, "table");
-    say!(
-        "Writ would mask {} of {column_count} columns in {tables} of {}.\n",
-        masked.len(),
-        database.dbname
-    );
+    say!("Writ would mask {} of {column_count} columns in {tables}.\n", masked.len());
     let columns = [("COLUMN", "column"), ("TAG", "tag"), ("WHY", "reason")];
     print_rows_wrapped(format, &columns, &masked, "No column looks sensitive.");
 
