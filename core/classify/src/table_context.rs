@@ -19,6 +19,10 @@ const EXPIRY_WORDS: &str = "exp expiry expiration expires expire thru";
 const CARD_WORDS: &str = "card cards cc creditcard";
 const TOKEN_TABLES: &str = "session sessions token tokens";
 const TOKEN_COLUMNS: &str = "id key sid value jti jwt cookie refresh bearer code";
+/// The words that the name of a web framework's table of sessions consists of, and those of its column of data.
+const SESSION_STORE_TABLES: &str =
+    "session sessions user users web http auth login app django flask php ci express spring rails";
+const SESSION_STORE_COLUMNS: &str = "session sess data payload content contents dump";
 /// Words in the name of a table whose codes let somebody log in or take over an account.
 const ONE_TIME_CODE_TABLES: &str = "verification verifications challenge challenges mfa otp otps totp factor factors magic reset resets \
     oauth auth login logins invitation invitations invite invites confirmation confirmations activation activations recovery";
@@ -102,6 +106,9 @@ pub(crate) fn category_from_context(
     }
     if is_auth_token_column(sample, &relation, &name, &values) {
         return Some((DataCategory::Key, "a token in a table of sessions or tokens"));
+    }
+    if is_session_data_column(sample, &relation, &name) {
+        return Some((DataCategory::Key, "the stored data of web sessions"));
     }
     if is_one_time_code(&relation, &name, &values) {
         return Some((DataCategory::Password, "a one-time code in a table about logins"));
@@ -190,6 +197,20 @@ fn is_auth_token_column(
     let has_token_type = is_string || (base_type_name(sample) == "uuid" && name != ["id"]);
     let is_long_word = |value: &str| value.len() >= TOKEN_BYTES_MIN && !value.contains(' ');
     has_token_type && percent_matching(values, is_long_word) >= 80
+}
+
+/// Returns true if the column holds what a web application keeps for each session, such as access tokens and the
+/// fields of a form. That is usually signed or serialized, and a sample can lack the sessions that have any.
+fn is_session_data_column(sample: &ColumnSample, relation: &[String], name: &[String]) -> bool {
+    let consists_of =
+        |words: &[String], list| words.chunks(1).all(|word| has_listed_word(word, list));
+    let is_document = sample.type_category == 'S' || base_type_name(sample).starts_with("json");
+
+    is_document
+        && is_last_word_listed(relation, "session sessions")
+        && consists_of(relation, SESSION_STORE_TABLES)
+        && !name.is_empty()
+        && consists_of(name, SESSION_STORE_COLUMNS)
 }
 
 /// Returns true if all of `values` differ, and nearly all are long strings of letters and digits.

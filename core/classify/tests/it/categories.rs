@@ -24,6 +24,7 @@ fn column_category_depends_on_table_name_and_sibling_columns() {
     let amounts = || rows(|n| format!("1{}", n.digits(3)));
     let tokens = || rows(|n| n.token(&BASE62[..16], 32));
     let codes = || rows(|n| format!("3{}-{}-{}", n.digits(4), n.digits(7), n.digits(1)));
+    let signed = || rows(|n| format!(".eJx{}:1tAbCd:{}", n.token(BASE62, 90), n.token(BASE62, 43)));
     let expiry = || rows(|n| format!("0{}/2{}", 1 + n.below(9), n.digits(1)));
     let person = Some(("email", "text", emails()));
     let pay = Some(("salary", "int4", amounts()));
@@ -39,6 +40,10 @@ fn column_category_depends_on_table_name_and_sibling_columns() {
         ("gift_cards", &None, "expiry", "text", expiry(), "-"),
         ("sessions", &None, "id", "text", tokens(), "secret.key"),
         ("refresh_tokens", &None, "value", "text", tokens(), "secret.key"),
+        ("django_session", &None, "session_data", "text", signed(), "secret.key"),
+        ("sessions", &None, "payload", "text", Vec::new(), "secret.key"),
+        ("session", &None, "sess", "json", one_of(&["{\"cart\": 1}"]), "secret.key"),
+        ("training_sessions", &None, "data", "json", one_of(&["{\"laps\": 1}"]), "-"),
         ("commits", &None, "id", "text", tokens(), "-"),
         (
             "absences",
