@@ -12,7 +12,8 @@ pytestmark = pytest.mark.timeout(300)
 @pytest.fixture(scope="module")
 def dev(new_dev):
     dev = start_with_owners(new_dev())
-    declare(dev, DECLARATIONS % "token, pii.salary: hash")
+    masks = "token, pii.salary: hash"
+    declare(dev, DECLARATIONS % masks + f"  developers:\n    masks: {{pii.email: {masks}}}\n")
     return dev
 
 
@@ -37,7 +38,24 @@ def test_a_join_of_stored_pseudonyms_with_their_source_is_right_or_refused(dev, 
     assert marts.run(values % first).ok() != marts.run(values % source).ok(), "control: the join would find nothing"
     until("the join of two copies", lambda: marts.run(join(first, second, column)).rows == [(count,)], interval=0.2)
 
+    def refusal_of_reader():
+        return dev.psql("DEVELOPER", join(first, source, column), check=False).stderr
+
+    until("the refusal of another reader", lambda: "masked twice" in refusal_of_reader(), interval=0.2)
+
     if column == "email":
+        dev.writ("databases", "classify", "shop", f"{second}.email", "--set", "pii.email", "--reason", "real", token="ADMIN")
+        until("the join of values that a person calls real", lambda: marts.run(join(second, source, column)).rows == [("0",)], interval=0.2)
         dev.writ("databases", "classify", "shop", f"{first}.email", "--harmless", "--reason", "tokens", token="ADMIN")
         until("the join with the source", lambda: marts.run(join(first, source, column)).rows == [(count,)], interval=0.2)
+    shop.close()
+
+
+def test_a_copy_of_real_values_in_an_owned_schema_can_be_joined_with_its_source(dev):
+    shop = PipelineShop(dev, "postgresql")
+    scorer = service_session(shop, "scorer")
+    scorer.run("CREATE SCHEMA IF NOT EXISTS ml").ok()
+    scorer.run("CREATE TABLE ml.pay AS SELECT id, salary FROM staff").ok()
+
+    until("the join", lambda: dev.psql("DEVELOPER", join("ml.pay", "staff", "salary"), check=False).stdout.strip() == "40", interval=0.2)
     shop.close()

@@ -235,6 +235,13 @@ impl KnownColumns {
         own_tags.is_none_or(Vec::is_empty) && flows.next().is_some()
     }
 
+    /// Returns true if a person or a flow has tagged the column. Its values are then real, and do not only look so.
+    #[must_use]
+    pub fn has_confirmed_tag(&self, column: &ColumnRef) -> bool {
+        let mut flows = self.flows.tagging(column, self.has_harmless_override(column));
+        self.tagged_by_override.contains(column) || flows.next().is_some()
+    }
+
     /// Returns true if an override marks this column name as harmless.
     pub(crate) fn has_harmless_override(&self, column: &ColumnRef) -> bool {
         self.harmless.contains(column)

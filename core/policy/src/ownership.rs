@@ -49,6 +49,12 @@ pub(crate) fn parse_owned_schemas(policy: &Policy) -> Result<Vec<String>, String
 }
 
 impl Policies {
+    /// Returns the schemas that some rule gives an owner, in any database.
+    #[must_use]
+    pub fn schemas_with_owner(&self) -> BTreeSet<&str> {
+        self.rules.values().flat_map(|rule| &rule.owned_schemas).map(String::as_str).collect()
+    }
+
     /// Returns the schemas that a session's principal owns. An agent owns none, and a rule that fails gives none (C5).
     pub(crate) fn owned_schemas(
         &self,

@@ -15,7 +15,7 @@ pub use crate::mask::kind::{
     BucketSize, DocumentKeys, HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN, MaskKind, MaskKindError,
     VisiblePart,
 };
-pub use crate::mask::pseudonyms::pseudonym_length;
+pub use crate::mask::pseudonyms::{is_digest_length, pseudonym_length};
 
 /// The tag of a column that is not classified yet and may hold personal data.
 pub const UNCLASSIFIED: &str = "unclassified";
@@ -136,6 +136,8 @@ pub struct ColumnMasks {
     prefers_null: bool,
     /// The schemas that the principal owns, and so may fill with masks.
     owned_schemas: BTreeSet<String>,
+    /// Masked columns in which a schema's owner may have stored pseudonyms that look like real data.
+    possible_pseudonyms: BTreeSet<ColumnRef>,
     /// The declared views that use a masked column, by OID.
     #[serde(skip)]
     declared_views: BTreeMap<u32, Arc<DeclaredView>>,
@@ -211,6 +213,29 @@ impl ColumnMasks {
     #[must_use]
     pub fn owns_schema(&self, schema: &str) -> bool {
         self.owned_schemas.contains(schema)
+    }
+
+    /// Marks the columns with the mask `hash` or `token` that may already hold pseudonyms, according to `may_hold`.
+    pub fn mark_possible_pseudonyms(&mut self, may_hold: impl Fn(&ColumnRef) -> bool) {
+        let mut columns = BTreeSet::new();
+        for (schema, relation, column, mask) in self.iter() {
+            if matches!(mask.kind, MaskKind::Hash { .. } | MaskKind::Token) {
+                columns.insert(ColumnRef {
+                    schema: schema.to_owned(),
+                    relation: relation.to_owned(),
+                    column: column.to_owned(),
+                });
+            }
+        }
+
+        columns.retain(may_hold);
+        self.possible_pseudonyms = columns;
+    }
+
+    /// Returns true if [`Self::mark_possible_pseudonyms`] has marked the column.
+    #[must_use]
+    pub fn may_hold_pseudonyms(&self, column: &ColumnRef) -> bool {
+        self.possible_pseudonyms.contains(column)
     }
 
     /// Sets the columns whose stored values are hashes, with their length in characters.

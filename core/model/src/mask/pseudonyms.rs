@@ -7,12 +7,18 @@ use super::kind::{HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN};
 /// The lengths of MD5, SHA-1, SHA-224 and SHA-256 in hexadecimal. These digests have no key, so a guess reveals their input.
 const DIGEST_LENGTHS: [u8; 4] = [32, 40, 56, 64];
 
+/// Returns true if hashes of this many characters cannot be told from a digest, and so are never recognized.
+#[must_use]
+pub fn is_digest_length(characters: usize) -> bool {
+    DIGEST_LENGTHS.map(usize::from).contains(&characters)
+}
+
 /// Returns the length of a column's sampled `values` in characters, if they all have the form of one `hash` mask.
 #[must_use]
 pub fn pseudonym_length(values: &[&str]) -> Option<u8> {
     let length = u8::try_from(values.first()?.len()).ok()?;
     let is_hash_length = (HASH_CHARACTERS_MIN..=HASH_CHARACTERS_MAX).contains(&length);
-    if !is_hash_length || DIGEST_LENGTHS.contains(&length) {
+    if !is_hash_length || is_digest_length(length.into()) {
         return None;
     }
 

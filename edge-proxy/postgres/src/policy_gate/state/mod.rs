@@ -233,6 +233,14 @@ impl DatabaseState {
 
         masks.set_owned_schemas(authorization.owned_schemas());
         masks.set_stored_pseudonyms(self.known_columns.stored_pseudonyms());
+
+        // Only a schema's owner can store pseudonyms with SQL.
+        let schemas_with_owner = self.policies.schemas_with_owner();
+        masks.mark_possible_pseudonyms(|column| {
+            schemas_with_owner.contains(column.schema.as_str())
+                && !self.known_columns.has_confirmed_tag(column)
+        });
+
         if login != LoginKind::Main {
             masks.mark_for_limited_role();
         }
