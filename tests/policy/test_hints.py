@@ -20,6 +20,7 @@ PRINCIPALS = {"DEVELOPER": ("user:dana", "developers"), "DBA1": ("user:dbora", "
               "AUDITOR": ("user:audrey", "auditors"), "ADMIN": ("user:ada", "admins"), "AGENT": ("agent:copilot", None),
               "SERVICE": ("service:app", "service:app")}
 DATABASES = {"postgresql": "shop", "mysql": "shop-mysql"}
+FILTERED_WRITE = "UPDATE customers SET loyalty_tier = loyalty_tier WHERE id = 1 AND email LIKE 'liam%'"
 WORK = [
     "SELECT count(*) FROM customers WHERE email = 'liam.smith1@example.org'",
     "SELECT count(DISTINCT ssn) FROM customers",
@@ -27,6 +28,7 @@ WORK = [
     "UPDATE products SET stock = stock WHERE id = 1",
     "UPDATE products SET stock = stock",
     "UPDATE customers SET phone = phone WHERE id = 3",
+    FILTERED_WRITE,
 ]
 # A hint can lead to another refusal, as when an agent's person is masked too.
 HINTS_MAX = 4
@@ -135,6 +137,14 @@ def test_following_the_hints_gets_the_work_done(dev, engine, who):
 
     assert (len(follower.followed) >= 3) == (who != "ADMIN"), "control: everybody but the administrator was refused"
     assert not [error for error in follower.followed if re.search(r"pack\.(people|services|agents|no-approval-needed)[, )]", error)]
+
+
+@pytest.mark.parametrize("engine", DATABASES)
+def test_a_write_that_filters_on_a_mask_suggests_a_group_only_to_those_who_may_request_it(dev, engine):
+    follower = Follower(dev, engine)
+    assert "writ access request --group pii-readers" in follower.run("DEVELOPER", FILTERED_WRITE)
+    for who in "ANALYST", "SERVICE":
+        assert "writ access request" not in follower.run(who, FILTERED_WRITE)
 
 
 def test_a_request_that_nobody_can_approve_says_so_at_once(dev):

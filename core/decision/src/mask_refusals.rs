@@ -2,9 +2,14 @@
 
 use writ_model::approval::access::RequestedAccess;
 use writ_model::mask::MaskMisuse;
-use writ_model::{ColumnMasks, ColumnRef, Decision, Denial, DurationMs, PrincipalKind, Verdict};
+use writ_model::{
+    ColumnMasks, ColumnRef, Decision, Denial, DurationMs, OpaqueReason, PrincipalKind,
+    StatementFacts, Verdict,
+};
 use writ_policy::session::{PolicyContext, builtin_denial};
 use writ_policy::{ColumnSensitivity, PolicySubject};
+
+use crate::opaque::is_denied_as_opaque;
 
 /// The rule that the refusal of a computation names.
 const MASKED_COMPUTATION_RULE: &str = "masked-computation";
@@ -29,16 +34,8 @@ pub fn describe_way_to_access(
     columns: &[ColumnSensitivity],
     can_run: impl Fn(&ColumnMasks) -> bool,
 ) -> String {
-    if let Some(RequestedAccess { group, duration, .. }) =
-        find_access_that_helps(policy, columns, can_run)
-    {
-        let duration = match duration.0 / 1_000 {
-            _ if duration >= SUGGESTED_ACCESS_DURATION => "1h".to_owned(),
-            seconds => format!("{seconds}s"),
-        };
-        return format!(
-            "request access: writ access request --group {group} --for {duration} --reason TEXT"
-        );
+    if let Some(access) = find_access_that_helps(policy, columns, can_run) {
+        return describe_access_request(&access);
     }
 
     let id = &policy.subject.actor.principal.id;
@@ -52,6 +49,45 @@ pub fn describe_way_to_access(
         }
         PrincipalKind::Agent => "ask the person you act for to run the statement".to_owned(),
     }
+}
+
+/// Adds a request for access to the refusal of a statement that cannot be masked, if the statement runs with that
+/// access. `facts` are the statement's, and `can_run` tells whether it can be masked under other masks.
+pub fn suggest_access_request(
+    decision: &mut Decision,
+    policy: &PolicyContext<'_>,
+    facts: &StatementFacts,
+    columns: &[ColumnSensitivity],
+    can_run: impl Fn(&ColumnMasks) -> bool,
+) {
+    let is_for_masks = is_denied_as_opaque(decision)
+        || decision.rules.iter().any(|rule| rule.as_str() == UNMASKABLE_RULE);
+    if !is_for_masks {
+        return;
+    }
+    let Some(access) = find_access_that_helps(policy, columns, can_run) else { return };
+
+    // Access lifts no refusal that has another cause.
+    let mut maskable = facts.clone();
+    maskable.opaque.retain(|reason| !matches!(reason, OpaqueReason::Rewrite(_)));
+    if matches!(policy.evaluate(&maskable, columns).verdict, Verdict::Deny(_)) {
+        return;
+    }
+
+    if let Verdict::Deny(denial) = &mut decision.verdict {
+        let request = describe_access_request(&access);
+        denial.next_step = format!("leave the masked columns out, or {request}");
+    }
+}
+
+fn describe_access_request(access: &RequestedAccess) -> String {
+    let duration = if access.duration >= SUGGESTED_ACCESS_DURATION {
+        "1h".to_owned()
+    } else {
+        format!("{}s", access.duration.0 / 1_000)
+    };
+    let group = &access.group;
+    format!("request access: writ access request --group {group} --for {duration} --reason TEXT")
 }
 
 /// Returns access that the principal may request, and with which the statement runs. If there are several groups, it is
@@ -116,10 +152,10 @@ pub fn computation_refusal(
             format!("compare it with another hashed column, or with a hash that you have selected. Otherwise, {access_hint}"),
         ),
         MaskMisuse::MaskedTwice => (
-            "is in your own schema and is masked for you, so the pseudonyms that you have stored in it are masked twice, and never equal those of another schema".to_owned(),
+            "may hold pseudonyms that its schema's owner has stored. Those are masked twice for you, and never equal the pseudonyms of their source".to_owned(),
             format!(
-                "join it with another copy in your schema, or ask for the mask hash on a text column, which Writ recognizes when it is stored. \
-                 If it holds tokens, a member of dba or admins can run: writ databases classify {} {column} --harmless",
+                "join it with another stored copy, or ask for the mask hash on a text column, which Writ recognizes when it is stored. \
+                 A member of dba or admins can run: writ databases classify {} {column} with --harmless if it holds pseudonyms, or with --set TAG if it holds real values",
                 subject.database.name
             ),
         ),

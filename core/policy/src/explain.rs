@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::{Denial, OpaqueReason, RuleId, StatementFacts};
+use writ_model::{Denial, OpaqueReason, RuleId, StatementFacts, StatementKind};
 
 use crate::compile::CompiledRule;
 use crate::decide::is_administrative;
@@ -46,12 +46,8 @@ pub(crate) fn no_permit_denial(
         "RunOpaque" => opaque_statement_denial(facts),
         "Administer" => {
             // The message names only the kinds of statement that need this permission.
-            let mut kind_names: Vec<&str> = Vec::new();
-            for kind in &facts.kinds {
-                if is_administrative(*kind) {
-                    kind_names.push(kind.as_str());
-                }
-            }
+            let kinds = facts.kinds.iter().copied().filter(|kind| is_administrative(*kind));
+            let kind_names = Vec::from_iter(kinds.map(describe_administrative_kind));
             builtin_denial(
                 "closed.administer",
                 format!("no policy permits {} through the gateway", kind_names.join(", ")),
@@ -74,6 +70,18 @@ pub(crate) fn no_permit_denial(
             format!("no policy permits {action} on {resource}"),
             "ask an administrator to permit it",
         ),
+    }
+}
+
+fn describe_administrative_kind(kind: StatementKind) -> &'static str {
+    match kind {
+        StatementKind::Grant => "GRANT or REVOKE",
+        StatementKind::Role => "changing roles",
+        StatementKind::SetRole => "SET ROLE",
+        StatementKind::Server => "administering the server",
+        StatementKind::CopyProgram => "COPY with a program",
+        StatementKind::CopyServerFile => "using the server's files",
+        other => other.as_str(),
     }
 }
 

@@ -9,7 +9,7 @@ use writ_decision::SensitiveColumns;
 use writ_decision::deployment::{UnapprovedEffects, hold_unapproved_effects};
 use writ_decision::flows::{FlowContext, SessionFlowState, StatementFlows, hold_exposures};
 use writ_decision::mask_refusals::{
-    computation_refusal, describe_way_to_access, refuse_unmaskable,
+    computation_refusal, describe_way_to_access, refuse_unmaskable, suggest_access_request,
 };
 use writ_decision::missing_features::missing_feature_refusal;
 use writ_decision::observe::apply_observe_mode;
@@ -166,6 +166,10 @@ impl MysqlRequest<'_> {
             decision = Arc::new(computation_refusal(&self.policy.subject, column, misuse, &hint));
         }
 
+        if analysis.is_unmaskable {
+            self.suggest_access(text, &analysis.facts, Arc::make_mut(&mut decision));
+        }
+
         // A deployment's statement can still be held for approval. `data_check` is then an optional
         // query that tells whether the data that it would drop exists.
         let data_check = self.apply_deployment_guard(&analysis, &mut decision);
@@ -177,10 +181,22 @@ impl MysqlRequest<'_> {
     fn describe_way_to_real_values(&self, text: &[u8], facts: &StatementFacts) -> String {
         let used_columns = self.database.sensitive.used_by_statement(facts);
         describe_way_to_access(&self.policy, &used_columns, |masks| {
-            let analysis = crate::analyze(text, &self.database.catalog, self.names, masks);
-            !analysis.is_unmaskable
-                && analysis.computed_on.iter().all(|it| masks.may_compute_on_mask(it))
+            self.can_run_with_masks(text, masks)
         })
+    }
+
+    fn suggest_access(&self, text: &[u8], facts: &StatementFacts, decision: &mut Decision) {
+        let used_columns = self.database.sensitive.used_by_statement(facts);
+        suggest_access_request(decision, &self.policy, facts, &used_columns, |masks| {
+            self.can_run_with_masks(text, masks)
+        });
+    }
+
+    /// Returns true if `masks` can be applied to the statement, and give no wrong answer.
+    fn can_run_with_masks(&self, text: &[u8], masks: &ColumnMasks) -> bool {
+        let analysis = crate::analyze(text, &self.database.catalog, self.names, masks);
+        !analysis.is_unmaskable
+            && analysis.computed_on.iter().all(|it| masks.may_compute_on_mask(it))
     }
 
     /// Makes a masked owner's new view use the privileges of its reader. The owner's account is dropped when its masks change.

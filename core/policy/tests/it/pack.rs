@@ -214,7 +214,7 @@ fn default_denials_name_the_untrusted_function_or_statement_kind() {
     assert_eq!(reason(&decision), "function public.leak is not known to be harmless");
     assert_eq!(rule_ids(&decision), ["closed.opaque"]);
     let decision = decide(&p, &dana(), "staging", &facts(&[K::Grant], &[], &[]));
-    assert_eq!(reason(&decision), "no policy permits grant through the gateway");
+    assert_eq!(reason(&decision), "no policy permits GRANT or REVOKE through the gateway");
     assert_eq!(rule_ids(&decision), ["closed.administer"]);
 }
 

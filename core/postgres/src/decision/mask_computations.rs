@@ -45,8 +45,7 @@ pub(crate) fn computation_denial(
 
     let used_columns = request.sensitive.used_by_statement(analysis.facts());
     let mut access_hint = describe_way_to_access(&request.policy, &used_columns, |masks| {
-        let rewrite = analysis.rewrite_with_findings(request.catalog, request.names, masks);
-        rewrite.is_ok_and(|it| first_forbidden_column(&it.mask_uses.computations, masks).is_none())
+        can_run_with_masks(request, analysis, masks)
     });
     if request.masks.may_match_real_values(column) {
         let name = &column.column;
@@ -56,4 +55,14 @@ pub(crate) fn computation_denial(
     }
     let refusal = computation_refusal(&request.policy.subject, column, misuse, &access_hint);
     DecisionOutcome::new(facts, refusal, sqlstate::REFUSED)
+}
+
+/// Returns true if `masks` can be applied to the statement, and give no wrong answer.
+pub(crate) fn can_run_with_masks(
+    request: &DecisionRequest<'_>,
+    analysis: &Analysis,
+    masks: &ColumnMasks,
+) -> bool {
+    let rewrite = analysis.rewrite_with_findings(request.catalog, request.names, masks);
+    rewrite.is_ok_and(|it| first_forbidden_column(&it.mask_uses.computations, masks).is_none())
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_decision::flows::{FlowContext, SessionFlowState, StatementFlows, hold_exposures};
-use writ_decision::mask_refusals::refuse_unmaskable;
+use writ_decision::mask_refusals::{refuse_unmaskable, suggest_access_request};
 use writ_decision::opaque::OPAQUE_DENIAL_RULE;
 use writ_decision::rare_sql::{self, RARE_SQL_RULE, REWRITE_CHECK_RULE};
 use writ_decision::{ClassifiedCatalog, SensitiveColumns, observe, wrong_analysis};
@@ -502,6 +502,15 @@ impl DecisionRequest<'_> {
         if !matches!(outcome.decision.verdict, Verdict::Deny(_)) {
             refuse_unmaskable(&mut outcome.decision);
         }
+
+        let columns = self.sensitive.used_by_statement(&outcome.facts);
+        suggest_access_request(
+            &mut outcome.decision,
+            &self.policy,
+            &outcome.facts,
+            &columns,
+            |masks| mask_computations::can_run_with_masks(self, analysis, masks),
+        );
         outcome
     }
 

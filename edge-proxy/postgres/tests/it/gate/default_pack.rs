@@ -541,7 +541,11 @@ fn denials_use_postgres_sqlstates_for_unknown_names_and_syntax_errors() {
         ("SELECT orders.nothing FROM orders", "42703", "column orders.nothing does not exist"),
         ("SELEC", "42601", "syntax error at or near \"SELEC\""),
         ("DO $$ BEGIN END $$", "42501", "DO runs dynamic SQL that cannot be analysed"),
-        ("GRANT SELECT ON orders TO x", "42501", "no policy permits grant through the gateway"),
+        (
+            "GRANT SELECT ON orders TO x",
+            "42501",
+            "no policy permits GRANT or REVOKE through the gateway",
+        ),
     ] {
         let decision = gate.decide(text.as_bytes(), NOW);
         let Verdict::Deny(denial) = &decision.policy.verdict else { panic!("{text} passed") };
