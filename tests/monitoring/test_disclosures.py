@@ -368,8 +368,15 @@ def test_a_key_rotation_changes_the_digests_and_earlier_disclosures_are_still_fo
     assert len(disclosed(dev, value)[0]) == 3
 
 
+def disclose_email(dev, customer):
+    """Returns a customer's address, after one certain and one possible disclosure of it."""
+    dev.psql("ADMIN", *(f"SELECT {item} FROM customers WHERE id = {customer}" for item in ("email", "reverse(email)")))
+    wait_for_lake(dev)
+    return email(dev, customer)
+
+
 def test_only_auditors_search_and_each_search_is_recorded_without_its_value(dev):
-    value = email(dev, 10)
+    value = disclose_email(dev, 10)
     for who in ("DEVELOPER", "ADMIN", "DBA1", "AGENT"):
         for question in (["disclosed", "--value", value], ["exposure", "--principal", "ada"]):
             refused = dev.writ("audit", *question, token=who, check=False)
@@ -385,7 +392,7 @@ def test_only_auditors_search_and_each_search_is_recorded_without_its_value(dev)
 
 
 def test_nothing_is_found_after_an_erasure_and_the_lake_still_verifies(dev):
-    value = email(dev, 10)
+    value = disclose_email(dev, 10)
     assert all(disclosed(dev, value)), "control"
     digest = dev.lake("SELECT digests FROM disclosures WHERE value_count = 1 AND actor_user = 'user:ada' LIMIT 1")[0]["digests"]
     dev.kill("LAKE", signal.SIGTERM)

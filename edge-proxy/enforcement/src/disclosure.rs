@@ -290,10 +290,22 @@ fn is_single_value(text: &str) -> bool {
         0 => {
             text.len() <= IDENTIFIER_BYTES_MAX
                 && !text.bytes().any(|b| b != b'(' && is_structure(b))
+                && !has_words(text)
         }
         1 => !text.bytes().any(|byte| byte.is_ascii_whitespace() || is_structure(byte)),
         _ => false,
     }
+}
+
+/// Returns true if `text` has letters that may not be part of one identifier. An IBAN has both letters and spaces.
+fn has_words(text: &str) -> bool {
+    let is_like_iban =
+        matches!(text.as_bytes(), [b'A'..=b'Z', b'A'..=b'Z', b'0'..=b'9', b'0'..=b'9', ..])
+            && !text.contains(char::is_lowercase);
+    let has_separate_letters =
+        text.contains(char::is_alphabetic) && text.contains(char::is_whitespace);
+
+    !text.is_ascii() || (has_separate_letters && !is_like_iban)
 }
 
 /// Returns the words of `text` that have an `@`.
@@ -361,7 +373,14 @@ mod tests {
 
     #[test]
     fn documents_lists_and_sentences_are_not_single_values() {
-        for value in ["ada@example.com", "123-45-6789", "4111 1111 1111 1111", "(555) 010-0199"] {
+        for value in [
+            "ada@example.com",
+            "123-45-6789",
+            "4111 1111 1111 1111",
+            "(555) 010-0199",
+            "GB82 WEST 1234 5698 7654 32",
+            "c10007717",
+        ] {
             assert!(is_single_value(value), "{value}");
         }
         for value in [
@@ -370,6 +389,9 @@ mod tests {
             "a@example.com/b@example.com",
             r#"{"ssn": "123-45-6789"}"#,
             "123-45-6789,234-56-7890",
+            "My card 4095028025674895 was charged twice",
+            "SSN 123-45-6789",
+            "卡号4095028025674895",
         ] {
             assert!(!is_single_value(value), "{value}");
         }
