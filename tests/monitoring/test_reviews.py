@@ -68,7 +68,7 @@ def test_a_review_finds_an_unused_membership_and_its_removal_changes_no_decision
                 ("user:dboris", "support"): "redundant", ("user:dboris", "billing"): "redundant", ("user:dbora", "dba"): "needed"}
     assert {it: found[it]["need"] for it in expected} == expected
     assert "customers.email masked" in found["user:dana", "pii-readers"]["need_reason"]
-    assert not [it for it in found if it[1] in ("developers", "analysts")], "open groups are not reviewed"
+    assert found["user:dana", "developers"]["need"] == "needed", "open groups are reviewed too"
 
     assert "is removed" in dev.writ("reviews", "remove", "pii-readers", "user:anna", "user:dana", "--note", "unused", token="ADMIN").stdout
     wait_for_edge(dev)

@@ -295,7 +295,7 @@ pub static OPERATIONS: &[Operation] = &[
         route("GET", "/reviews", "list_reviews", "List the memberships under review that you can see.").with_pagination("items", &["group", "principal"]),
     ]),
     monitoring_rpc("StartReview", ADMINS).with_rate_limit(Changes).with_http_routes(&[
-        route("POST", "/reviews", "start_review", "Start an access review of all guarded memberships."),
+        route("POST", "/reviews", "start_review", "Start an access review of all memberships."),
     ]),
     monitoring_rpc("DecideMembership", ANY_GROUP).with_rate_limit(Changes).with_http_routes(&[
         route("POST", "/reviews/{group}/{principal}", "decide_membership", "Keep or remove a membership. For its reviewers."),

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::Path;
 
+use writ_policy::declarations::{Declarations, read_declarations};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use crate::client;
 use crate::commands::databases::print_submit_result;
+use crate::commands::policy::files::fetch_active;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::{print_note, say};
 use crate::settings::ClientSettings;
@@ -17,7 +19,7 @@ use crate::settings::ClientSettings;
 /// Maximum number of accounts in one review command.
 const ACCOUNTS_PER_COMMAND_MAX: usize = 1_000;
 
-/// The header of the CSV template. The `groups` column is informational.
+/// The header of the CSV template. The `groups` column is informational, and also has a service's declared access.
 const CSV_HEADER: &str = "who,answer,why,groups";
 
 /// The reviewer's decision on one account.
@@ -79,15 +81,26 @@ fn prompt_line(question: &str) -> Result<String> {
     Ok(line.trim().to_owned())
 }
 
-fn describe_account(account: &v1::Principal) -> String {
+/// Returns what is declared for a service, such as `sees:pii.*`. No group shows that access.
+fn declared_access(account: &v1::Principal, declarations: &Declarations) -> Vec<String> {
+    let Some(declaration) = declarations.get(&account.id) else { return Vec::new() };
+    let seen = declaration.sees.iter().map(|tag| format!("sees:{tag}"));
+    let owned = declaration.owns.iter().map(|schema| format!("owns:{schema}"));
+    seen.chain(owned).collect()
+}
+
+fn describe_account(account: &v1::Principal, declarations: &Declarations) -> String {
     let groups = match account.groups.as_slice() {
         [] => "no groups".to_owned(),
         groups => format!("in {}", groups.join(", ")),
     };
-    match account.on_behalf_of.as_str() {
-        "" => format!("{}: {groups}", account.id),
-        behind => format!("{}: {groups}, acts for {behind}", account.id),
+
+    let mut parts = vec![groups];
+    parts.extend(declared_access(account, declarations));
+    if !account.on_behalf_of.is_empty() {
+        parts.push(format!("acts for {}", account.on_behalf_of));
     }
+    format!("{}: {}", account.id, parts.join(", "))
 }
 
 /// Returns the delegation chain of `id`: the account itself, the principal it acts for, and so on.
@@ -113,10 +126,15 @@ fn reviewable_accounts(everyone: &[v1::Principal], me: &str) -> Vec<v1::Principa
 }
 
 /// Prompts for a decision on each account. An empty answer skips the account.
-fn prompt_for_answers(accounts: &[v1::Principal]) -> Result<BTreeMap<String, ReviewAnswer>> {
+fn prompt_for_answers(
+    accounts: &[v1::Principal],
+    declarations: &Declarations,
+) -> Result<BTreeMap<String, ReviewAnswer>> {
     let mut answers = BTreeMap::new();
     for account in accounts {
-        let Some(keep) = prompt_to_keep(account)? else { continue };
+        let Some(keep) = prompt_to_keep(&describe_account(account, declarations))? else {
+            continue;
+        };
         // Only disabling an account needs a reason.
         let note = if keep { String::new() } else { prompt_line("  why?")? };
         answers.insert(account.id.clone(), ReviewAnswer { keep, note });
@@ -134,9 +152,9 @@ fn prompt_for_answers(accounts: &[v1::Principal]) -> Result<BTreeMap<String, Rev
     Ok(answers)
 }
 
-/// Asks whether to keep `account`, until the reply is valid. Returns `None` to decide later.
-fn prompt_to_keep(account: &v1::Principal) -> Result<Option<bool>> {
-    let question = format!("{} [keep/disable/later]", describe_account(account));
+/// Asks whether to keep the account with this `description`, until the reply is valid. Returns `None` to decide later.
+fn prompt_to_keep(description: &str) -> Result<Option<bool>> {
+    let question = format!("{description} [keep/disable/later]");
     loop {
         let reply = prompt_line(&question)?;
         match reply.as_str() {
@@ -158,12 +176,14 @@ pub(crate) async fn run(
     let reviewer_id = caller.principal.unwrap_or_default().id;
     let everyone = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
     let accounts = reviewable_accounts(&everyone, &reviewer_id);
+    let declarations = read_declarations(&fetch_active(&mut admin).await?);
 
     // Without a file or a terminal, print a form to fill in.
     if answers_file.is_none() && !io::stdin().is_terminal() {
         say!("{CSV_HEADER}");
         for account in &accounts {
-            say!("{},,,{}", account.id, account.groups.join(" "));
+            let access = [account.groups.clone(), declared_access(account, &declarations)].concat();
+            say!("{},,,{}", account.id, access.join(" "));
         }
         return Ok(CommandOutcome::Done);
     }
@@ -173,7 +193,7 @@ pub(crate) async fn run(
             let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
             parse_answers(&text)?
         }
-        None => prompt_for_answers(&accounts)?,
+        None => prompt_for_answers(&accounts, &declarations)?,
     };
     let reviewed = pair_with_answers(accounts, answers)?;
     let reply = submit_review(settings, &reviewed).await?;

@@ -1,4 +1,4 @@
-//! `writ reviews`: access reviews of accounts, and of the members of guarded groups.
+//! `writ reviews`: access reviews of accounts, and of the members of groups.
 
 use serde_json::{Value, json};
 use writ_model::DurationMs;

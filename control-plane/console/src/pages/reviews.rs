@@ -121,7 +121,7 @@ fn render_review_queue(page: &ReviewsPage<'_>, mut waiting_items: Vec<&v1::Revie
             @if waiting_items.is_empty() {
                 (view::empty_state(
                     "No membership is waiting for you",
-                    "A review lists the members of each guarded group, and when they last needed it.",
+                    "A review lists the members of each group, and when they last needed it.",
                 ))
             } @else {
                 h2 { (pluralize(waiting_count as u64, "membership")) " to keep or remove" }

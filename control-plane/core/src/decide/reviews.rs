@@ -89,7 +89,6 @@ fn start_events(state: &ControlState, at: Timestamp) -> Vec<Event> {
     let members = state.principals.values().filter(|it| !it.disabled);
     let memberships: Vec<Membership> = members
         .flat_map(|member| member.groups.iter().map(move |group| (&member.id, group)))
-        .filter(|(_, group)| !state.are_all_groups_unguarded([*group]))
         .filter(|(id, group)| reviews.item(id, group).is_none_or(ReviewItem::is_complete))
         .map(|(id, group)| Membership { id: id.clone(), group: group.clone() })
         .collect();

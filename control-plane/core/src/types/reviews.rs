@@ -1,4 +1,4 @@
-//! Access reviews. A review lists every guarded membership, and a reviewer keeps or removes each.
+//! Access reviews. A review lists every membership, and a reviewer keeps or removes each.
 //!
 //! An item stays open, with its first due date, until it is kept or the membership has ended. A later review does not
 //! replace it.

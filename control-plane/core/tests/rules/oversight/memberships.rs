@@ -45,13 +45,16 @@ fn items(world: &World, group: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_review_lists_the_guarded_memberships_of_enabled_principals() {
+fn a_review_lists_the_memberships_of_enabled_principals() {
     let mut world = World::with_one_administrator();
     world.ok(person(ADA), IdentityCommand::DisablePrincipal { id: id("user:carol") }.into());
     assert!(matches!(world.refused(person("user:ben"), START), Refusal::Forbidden { .. }));
     world.ok(person(ADA), START);
     assert_eq!(items(&world, "dba"), ["agent:copilot 1 waiting", "user:ben 1 waiting"]);
-    assert_eq!(items(&world, "developers"), [""; 0], "an open group");
+    assert!(
+        items(&world, "developers").contains(&"user:dana 1 waiting".to_owned()),
+        "an open group"
+    );
 }
 
 #[test]
