@@ -235,7 +235,7 @@ def test_an_alert_reaches_the_channels_and_somebody_else_closes_it(dev):
     def close(number, *options, token):
         return dev.writ("alerts", "close", number, "--reason", "asked her", *options, token=token, check=False)
 
-    assert "about you" in close(ada, token="ADMIN").stderr
+    assert f"alert {ada} is about you" in close(ada, token="ADMIN").stderr
     assert close(dana, token="DEVELOPER").returncode != 0 and close(dana, token="DBA1").returncode != 0
     assert dev.writ("alerts", "close", dana, "--reason", " ", token="ADMIN", check=False).returncode != 0
     assert close(ada, token="AUDITOR").returncode == 0

@@ -97,6 +97,32 @@ def test_each_incident_still_raises_an_alert(dev):
     assert alerts(dev, "unusual-volume") == [] and alerts(dev, "break-glass")
 
 
+def test_revoked_access_excuses_no_later_read(dev):
+    assert not [it for it in alerts(dev, "first-unmasked-access") if it["subject"] == "user:dana"], "control: the access excused her"
+    [access] = as_json(dev, "access", "list", token="DEVELOPER")
+    dev.writ("access", "revoke", access["id"], token="DEVELOPER")
+
+    dev.writ("identities", "groups", "user:dana", "developers", "pii-readers", token="ADMIN")
+    wait_for_edge(dev)
+    assert "@example" in dev.psql("DEVELOPER", "SELECT email FROM contacts WHERE id = 1")
+    assert "contacts" in wait_for_alert(dev, "first-unmasked-access", "user:dana", 120)["summary"]
+
+
+def test_a_copy_in_observe_mode_names_its_column_and_its_tag(dev):
+    dev.writ("policy", "observe", "service:shop", "--for", "1h", "--reason", "a test", token="ADMIN")
+    wait_for_edge(dev)
+    with connect_service(dev, "shop") as shop:
+        shop.execute("UPDATE products SET title = reverse(c.ssn) FROM customers c WHERE c.id = products.id AND c.id = 1")
+    dev.writ("policy", "observe", "service:shop", "--stop", token="ADMIN")
+    wait_for_edge(dev)
+
+    assert "public.products.title (pii.national_id)" in wait_for_alert(dev, "sensitive-data-exposed", "service:shop", 120)["summary"]
+
+
+def test_the_review_of_accounts_shows_what_a_service_sees(dev):
+    assert "service:etl,,,sees:pii.* owns:ml" in dev.writ("reviews", "accounts", token="ADMIN").stdout.splitlines()
+
+
 def test_a_held_service_reaches_the_owner_of_its_database(dev):
     owners, others = Receiver(), Receiver()
     channels(dev, "add", "owners", "--webhook", owners.url, "--allow-private", "--group", "dba")

@@ -29,15 +29,7 @@ pub(crate) async fn run(
         }
         AlertsCommand::Close { mut numbers, filter, reason, end_sessions, disable } => {
             if numbers.is_empty() {
-                numbers.extend(
-                    fetch_matching(&mut client, false, &filter)
-                        .await?
-                        .iter()
-                        .map(|alert| alert.number),
-                );
-            }
-            if numbers.is_empty() {
-                return Err(Failure::other("no open alert matches"));
+                numbers = find_closable(&mut client, &filter).await?;
             }
 
             let wants_containment = end_sessions || disable;
@@ -65,6 +57,28 @@ pub(crate) async fn run(
     }
 
     Ok(CommandOutcome::Done)
+}
+
+/// Returns the numbers of the open alerts that match and that the caller may close. It names those that stay open.
+async fn find_closable(client: &mut MonitoringClient, filter: &AlertFilter) -> Result<Vec<u64>> {
+    let matching = fetch_matching(client, false, filter).await?;
+    if matching.is_empty() {
+        return Err(Failure::other("no open alert matches"));
+    }
+
+    let mut numbers = Vec::new();
+    for alert in matching {
+        if alert.why_caller_cannot_close.is_empty() {
+            numbers.push(alert.number);
+        } else {
+            print_note(&format!("Skipped: {}", alert.why_caller_cannot_close));
+        }
+    }
+
+    if numbers.is_empty() {
+        return Err(Failure::other("you may close none of the alerts that match"));
+    }
+    Ok(numbers)
 }
 
 async fn fetch(client: &mut MonitoringClient, number: u64) -> Result<v1::Alert> {

@@ -507,7 +507,7 @@ pub(crate) async fn close_alert(
     Ok(redirect(&user.console, "/alerts"))
 }
 
-/// Closes the selected alerts with one reason. It stops at the first that the user may not close.
+/// Closes the selected alerts with one reason. If the user may not close one, it closes the others and reports that one.
 pub(crate) async fn close_selected(
     Extension(user): CurrentUser,
     Form(fields): Form<FormFields>,
@@ -519,9 +519,16 @@ pub(crate) async fn close_selected(
     }
 
     let mut client = user.console.monitoring_client(&user);
+    let mut first_error = None;
     for number in numbers {
         let reason = field_value(&fields, "reason").to_owned();
-        client.close_alert(v1::CloseAlertRequest { number, reason }).await?;
+        if let Err(error) = client.close_alert(v1::CloseAlertRequest { number, reason }).await {
+            first_error.get_or_insert(error);
+        }
+    }
+
+    if let Some(error) = first_error {
+        return Err(error.into());
     }
     Ok(redirect(&user.console, "/alerts"))
 }

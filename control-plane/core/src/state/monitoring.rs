@@ -36,8 +36,12 @@ impl ControlState {
         if !self.is_individual_human(id) {
             return refused("only a person can close an alert; log in under your own name");
         }
+
+        let number = alert.number;
         if alert.finding.involved.contains(id) {
-            return refused("the alert is about you; ask another administrator or an auditor");
+            return refused(&format!(
+                "alert {number} is about you; ask another administrator or an auditor"
+            ));
         }
 
         // Without the two-administrator rule, the only administrator holds the credentials of every service.
@@ -46,7 +50,7 @@ impl ControlState {
         };
         match alert.finding.involved.iter().find(|it| is_same(it) && !is_exempt(it)) {
             Some(other) => refused(&format!(
-                "the alert is about {other}, whose credentials you may have held; ask another administrator or an auditor"
+                "alert {number} is about {other}, whose credentials you may have held; ask another administrator or an auditor"
             )),
             None => Ok(()),
         }

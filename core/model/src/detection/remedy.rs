@@ -83,7 +83,7 @@ const REMEDIES: &[(&[&str], Remedy)] = &[
     (
         &["sensitive-data-exposed"],
         Remedy::on_page(
-            "Everybody who may read the table sees the copy unmasked. Tag its column now, with `writ databases classify`.",
+            "Everybody who may read the table sees the copy unmasked. Give its column the tag that this alert names: `writ databases classify DATABASE COLUMN --set TAG`.",
             "Tag the column",
             "/data?list=harmless",
         ),
