@@ -96,7 +96,7 @@ impl EngineSupport for PostgresSupport {
         let [url_database, url_user] = [database, user].map(url_encoded);
 
         let psql = format!(
-            "PGPASSWORD={token} \\\n  PGSSLMODE=verify-full PGSSLROOTCERT={ca_file} psql -h {sh_host} -p {port} -U {sh_user} -d {sh_database}"
+            "PGPASSWORD={token} \\\n  PGSSLMODE=verify-full \\\n  PGSSLROOTCERT={ca_file} \\\n  psql -h {sh_host} -p {port} -U {sh_user} -d {sh_database}"
         );
         let url = format!(
             "jdbc:postgresql://{host}:{port}/{url_database}?sslmode=verify-full&sslrootcert={ca_file}"

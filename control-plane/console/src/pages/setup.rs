@@ -27,11 +27,14 @@ struct SetupStep {
 const STEPS: [SetupStep; 6] = [
     SetupStep {
         title: "Add a database",
-        done_label: "Done",
+        done_label: "A database is registered",
         text: "Put the password of the database's owner into `/etc/writ/credentials/shop` on each edge, readable by the user \
-               `writ`. Then register the database. Add `--engine mysql` for MySQL or MariaDB. The last command checks the result.",
+               `writ`. Then register the database. Add `--engine mysql` for MySQL or MariaDB. \
+               If that owner may not create roles, `harden` creates them with an administrator's password, which it does \
+               not store. Masked sessions need those roles. The last command checks the result.",
         commands: "writ databases add shop --environment prod --owner dba \\\n  \
                    --host db.example.org --username shop_app --password-file shop\n\
+                   writ databases harden shop --apply --admin-username postgres\n\
                    writ doctor",
         pages: &[],
     },

@@ -155,13 +155,26 @@ pub(crate) fn tabs(name: &str, tabs: &[(String, String, bool)]) -> Html {
     }
 }
 
+/// The titles of columns that make a table too wide for a narrow screen.
+const LIST_TITLES: [&str; 9] = [
+    "Statement",
+    "Alert",
+    "Classified",
+    "Action",
+    "Actions",
+    "Last checked",
+    "Last needed",
+    "Sensitive columns",
+    "Values",
+];
+
 /// Renders a table that scrolls sideways on a narrow screen. A title that starts with `#` is that of
 /// a numeric column.
 pub(crate) fn table(name: &str, titles: &[&str], rows: &Html) -> Html {
     html! {
         .scroll role="group" aria-label=(name) tabindex="0" {
             // A narrow screen shows each row of such a list as a block.
-            table.list[titles.iter().any(|it| ["Statement", "Alert", "Classified", "Action", "Actions"].contains(it))] {
+            table.list[titles.iter().any(|it| LIST_TITLES.contains(it))] {
                 thead { tr {
                     @for title in titles {
                         th.number[title.starts_with('#')] scope="col" { (title.trim_start_matches('#')) }
