@@ -137,6 +137,7 @@ fn routes(tools: &Arc<Tools>, settings: ServerSettings) -> Router {
 /// Admits every client that accepts JSON. rmcp requires that it also accepts an event stream, which is never sent.
 fn widen_accept_header(headers: &mut HeaderMap) {
     let accepted = headers.get(header::ACCEPT).map_or("*/*", |it| it.to_str().unwrap_or_default());
+    let accepted = accepted.to_ascii_lowercase();
     if ["application/json", "application/*", "*/*"].iter().any(|it| accepted.contains(it)) {
         let both = HeaderValue::from_static("application/json, text/event-stream");
         headers.insert(header::ACCEPT, both);

@@ -35,6 +35,9 @@ pub(super) async fn run(
     let is_pending = approval.access_ends_at_micros == 0;
     let ends_at = format_time(approval.access_ends_at_micros);
     let id = approval.id;
+    if !approval.missing_approvers.is_empty() {
+        eprintln!("warning: {}", approval.missing_approvers);
+    }
 
     let status = if is_pending { "pending" } else { "active" };
     let text = if is_pending {
