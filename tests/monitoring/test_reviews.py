@@ -158,7 +158,7 @@ def test_rights_that_do_not_change_a_statements_verdict_count_too(new_dev):
 
     dev.writ("reviews", "start", token="ADMIN")
     found = until("the findings", lambda: (it := items(dev))["user:dana", "dba"]["need"] and it)
-    expected = {("user:dana", "dba"): "needed", ("user:dbora", "dba"): "unused", ("user:dana", "matchers"): "unknown", ("user:dana", "brief"): "restricting",
+    expected = {("user:dana", "dba"): "needed", ("user:dbora", "dba"): "redundant", ("user:dana", "matchers"): "unknown", ("user:dana", "brief"): "restricting",
                 ("user:anna", "counters"): "unknown", ("user:audrey", "logins"): "needed", ("user:audrey", "releasers"): "needed",
                 ("user:audrey", "privacy"): "needed"}
     assert {it: found[it]["need"] for it in expected} == expected
@@ -181,4 +181,4 @@ def test_reads_of_mysqls_server_activity_count(new_dev):
     wait_for_lake(dev)
     dev.writ("reviews", "start", token="ADMIN")
     found = until("the findings", lambda: (it := items(dev))["user:dana", "dba"]["need"] and it)
-    assert [found[name, "dba"]["need"] for _, name in statements] == ["needed", "needed", "needed", "unused"]
+    assert [found[name, "dba"]["need"] for _, name in statements] == ["needed", "needed", "needed", "redundant"]

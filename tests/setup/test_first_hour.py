@@ -48,8 +48,9 @@ def test_the_commands_of_the_checklist_work_on_a_new_installation(site, chromium
     shows(page, "Set up Writ")
     assert violations(page) == []
 
-    add_database = page.get_by_role("group", name="Add a database").inner_text().split("\nwrit doctor")[0]
-    server.output(f"{add_database} --port {site.database.port} --tls disable --no-roles")
+    add_database, harden, _ = re.split(r"\n(?=writ )", page.get_by_role("group", name="Add a database").inner_text())
+    server.run(f"{add_database} --port {site.database.port} --tls disable")
+    until("the roles", lambda: server.output(harden, site.dev.superuser_password()), interval=0.5, ignore=AssertionError)
     until("the next step", lambda: "Next: Connect your identity provider" in page.reload().text().replace('<a href="/setup">', ""), interval=0.5)
 
     page.get_by_role("link", name="Connect your identity provider").click()
