@@ -64,8 +64,12 @@ def test_a_standby_is_added_to_an_installation_and_promoted(site):
     west.output("writ lake key rotate")
     west.restart("lake")
     until("the standby to notice", lambda: "checkpoint key was rotated" in east.log_path("lake").read_text())
-    assert "does not verify this lake's checkpoint" in west.run(import_key, old_key).stderr
-    east.output(import_key, west.output(export_key))
+    new_key = west.output(export_key)
+    # The reason depends on whether the lake has signed a checkpoint with the new key yet.
+    refusal = west.run(import_key, old_key).stderr
+    assert "does not verify this lake's checkpoint" in refusal or "older than the stored one" in refusal
+    assert west.output(export_key) == new_key != old_key
+    east.output(import_key, new_key)
     east.restart("lake")
     dora.output(psql("SELECT 3 AS after_the_rotation"))
     assert recorded_times(audrey, "after_the_rotation") == 1

@@ -28,7 +28,8 @@ pub fn replace(path: &Path, key: &SigningKey, files: &KeyFiles) -> Result<(), St
         let stored = load(path, files)?;
         let new_keys = key.public_keys();
         if new_keys != stored.public_keys() && !new_keys.succeeds(stored.public_keys()) {
-            let reason = "this is the key of another lake, or a newer one; nothing was changed";
+            let reason =
+                "the new key is another lake's, or older than the stored one; nothing was changed";
             return Err(key_error(path, reason.to_owned()));
         }
     }
