@@ -33,13 +33,17 @@ pub(crate) async fn wait_for_duplicate_node(
         // wait until the cluster changes.
         let view = view_updates.borrow_and_update().clone();
         let address = if view.is_single_node() { None } else { view.nodes.get(&id) };
+        let stamp = connector.current_certificate_stamp();
         let Some(channel) = address.and_then(|address| connector.channel(id, address).ok()) else {
             let _ = view_updates.changed().await;
             continue;
         };
 
-        // Probe the address until it changes. A probe that fails or times out proves nothing.
-        while view_updates.borrow().nodes.get(&id) == address {
+        // Probe the address until it changes, or until the channel's certificate must be replaced.
+        // A probe that fails or times out proves nothing.
+        while view_updates.borrow().nodes.get(&id) == address
+            && connector.is_certificate_stamp_current(&stamp)
+        {
             let request = v1::ProbeRequest { call: Some(connector.call_header(id)) };
             let mut client = ReplicationServiceClient::new(channel.clone());
             let timely_result = tokio::time::timeout(PROBE_TIMEOUT, client.probe(request)).await;
