@@ -127,6 +127,36 @@ until_classified() { # URL
   until_it_answers 'the masked table' is_masked "$1"
 }
 
+port_of() { # URL
+  local address=${1#*@}
+  address=${address%%/*}
+  echo "${address##*:}"
+}
+
+install_mysql_tools() {
+  "$here/deploy/install-deps" mariadb-server-core mariadb-client sysbench >&2
+}
+
+run_sysbench() { # URL PORT TLS TEST [OPTION...] COMMAND
+  local login=${1#*://}
+  (cd "$dir" && sysbench "$4" --mysql-host=127.0.0.1 --mysql-port="$2" --mysql-ssl="$3" --mysql-user="${login%%:*}" \
+    --mysql-password="$(password_of "$1")" --mysql-db=shop --table-size=100000 --threads=8 "${@:5}")
+}
+
+# Creates sysbench's table in an environment with --mysql, and waits until its column `c` is masked.
+create_sysbench_table() {
+  # sysbench reads these three files from its working directory. The edge does not ask for the certificate.
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=sysbench \
+    -keyout "$dir/client-key.pem" -out "$dir/client-cert.pem" 2>/dev/null
+  cp "$WRIT_CA" "$dir/cacert.pem"
+  run_sysbench "$WRIT_MYSQL_DIRECT_URL" "$(port_of "$WRIT_MYSQL_DIRECT_URL")" off oltp_point_select prepare >&2
+
+  as() { local token=WRIT_TOKEN_$1; WRIT_TOKEN=${!token} "$writ" "${@:2}"; }
+  is_name_masked() { [[ $(as DEVELOPER connect shop-mysql -- -Nse 'SELECT c FROM sbtest1 WHERE id = 1') == '***'* ]]; }
+  until_it_answers "the new table" as ADMIN databases classify shop-mysql shop.sbtest1.c --set pii.name --reason loadtest
+  until_it_answers "the mask" is_name_masked
+}
+
 # Retries a command until it succeeds. Exits after about 30 seconds.
 until_it_answers() { # WHO COMMAND...
   local who=$1 waits=0
