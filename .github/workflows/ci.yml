@@ -22,19 +22,19 @@ jobs:
       options: --init
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/cache@v4
+      - uses: actions/cache@55cc8345863c7cc4c66a329aec7e433d2d1c52a9 # v6.1.0
         with:
           path: |
             ~/.cache/writ-target
             ~/.cache/writ-test-tools
           key: test-${{ hashFiles('Cargo.lock') }}-${{ github.sha }}
           restore-keys: test-${{ hashFiles('Cargo.lock') }}-
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3.2.1
       - run: .ci/run
 
   client:
@@ -57,23 +57,18 @@ jobs:
     env:
       TMPDIR: /var/tmp
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3.2.1
       - name: Build the artifacts
         run: cargo xtask dist
       - name: Check that the tag names this version
         run: test "writ ${GITHUB_REF_NAME#v}" = "$(target/dist/writ --version)"
       - name: Test the artifacts
-        run: tests/run --writ target/dist/writ -n0 tests/release
-      - name: Add the Helm chart
-        run: |
-          tar -C deploy/helm -czf "target/artifacts/writ-chart-${GITHUB_REF_NAME#v}.tgz" writ
-          cd target/artifacts
-          sha256sum writ-chart-*.tgz >>SHA256SUMS
-      - uses: actions/download-artifact@v5
+        run: WRIT_TEST_ARTIFACTS=target/artifacts tests/run --writ target/dist/writ -n0 tests/release
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           pattern: client-*
           merge-multiple: true
@@ -84,7 +79,7 @@ jobs:
           deploy/client/formula "${GITHUB_REF_NAME#v}" target/artifacts "$url" >target/artifacts/writ.rb
           cd target/artifacts
           sha256sum writ-client-* writ.rb >>SHA256SUMS
-      - uses: actions/attest-build-provenance@v3
+      - uses: actions/attest-build-provenance@4d101475d8b20a2381f78447822ac1eab6504dd8 # v4.2.2
         with:
           subject-checksums: target/artifacts/SHA256SUMS
       - name: Publish the release

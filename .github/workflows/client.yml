@@ -33,7 +33,7 @@ jobs:
       PROGRAM: writ${{ matrix.suffix }}
       MACOSX_DEPLOYMENT_TARGET: "12.0"
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       # The SQL parser's bindings need libclang. On macOS, Xcode has it.
@@ -61,7 +61,7 @@ jobs:
         run: |
           tar -xzf target/artifacts/*.tar.gz -C target
           deploy/client/smoke-test target/writ-client-*/"$PROGRAM"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: client-${{ matrix.target }}
           path: target/artifacts/*.tar.gz
