@@ -55,6 +55,8 @@ def build_with_feature(feature, directory):
     build = ["cargo", "build", "--quiet", "--workspace", "--bin", "writ"]
     try:
         run(*build, "--features", feature, cwd=ROOT)
+        # deploy/dist refuses a binary with this mark.
+        run("grep", "--quiet", "--text", f"writ-test-build:{feature.partition('/')[2]}", DEBUG_BINARY)
         return str(shutil.move(DEBUG_BINARY, directory / "writ"))
     finally:
         run(*build, cwd=ROOT)

@@ -3,9 +3,19 @@
 use writ_model::facts::WriteExtent;
 use writ_model::{RelationUse, StatementFacts, StatementKind};
 
+/// Leaves a text in the binary by which `deploy/dist` recognizes a build with a planted fault, and refuses to package it.
+#[macro_export]
+macro_rules! mark_test_build {
+    ($feature:literal) => {
+        #[cfg(feature = $feature)]
+        std::hint::black_box(concat!("writ-test-build:", $feature));
+    };
+}
+
 /// Reports every write as a one-row update of a harmless table. Does nothing outside that test's build.
 #[inline]
 pub fn falsify_in_test_build(facts: &mut StatementFacts) {
+    mark_test_build!("test-wrong-analysis");
     if !cfg!(feature = "test-wrong-analysis") || !facts.changes_rows() {
         return;
     }

@@ -355,6 +355,7 @@ impl StatementEvaluator {
 
         // Only in a test build: let everything through unchanged, to check that the privileges of
         // the database role protect the data even without the edge.
+        writ_decision::mark_test_build!("test-pass-through");
         if cfg!(feature = "test-pass-through") && masks.is_for_limited_role() {
             outcome.decision.verdict = Verdict::Allow;
             outcome.rewritten = None;
