@@ -103,7 +103,7 @@ def test_a_service_in_observe_mode_copies_and_raises_an_alert(new_dev):
     until("the run", lambda: not shop.pipeline().run(copy).error)
 
     alerts = lambda: dev.writ("alerts", "list", "--json", token="ADMIN").stdout
-    until("the alert", lambda: f"into a column of public.{table} that lacks its tag" in alerts(), 120, 1)
+    until("the alert", lambda: re.search(rf"into public\.{table}\.\w+ \(pii\.salary\)", alerts()), 120, 1)
     shop.close()
 
 
