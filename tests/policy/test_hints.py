@@ -155,6 +155,11 @@ def test_a_request_that_nobody_can_approve_says_so_at_once(dev):
     with Connection(url_of(dev, "DEVELOPER")) as session:
         assert warning in session.query(update).error.message
 
+    dev.writ("identities", "add", "user:lena", "--group", "legal", token="ADMIN")
+    assert "writ identities invite user:lena" in dev.psql("DEVELOPER", update, check=False).stderr
+    dev.writ("identities", "invite", "user:lena", token="ADMIN")
+    assert warning not in dev.psql("DEVELOPER", update, check=False).stderr
+
     migrate = dev.spawn("migrate", dev.binary, "migrate", "shop", "--reason", "alone", "--", "true", WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"])
     until("the warning", lambda: "it needs admins, independent of the requester" in (dev.work / "migrate.log").read_text(encoding="utf-8"))
     migrate.terminate()

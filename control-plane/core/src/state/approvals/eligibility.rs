@@ -77,17 +77,34 @@ impl Approval {
         at: Timestamp,
     ) -> Option<String> {
         let requester = &self.request.principal;
-        let step = self.request.steps().into_iter().find(|step| {
+        let (step, uninvited) = self.request.steps().into_iter().find_map(|step| {
             let eligible = state.principals.values().filter(|principal| {
                 principal.groups.iter().any(|group| step.approvers.contains(group))
                     && check_approver_eligible(state, &principal.id, at, self).is_ok()
             });
-            eligible.take(step.quorum as usize).count() < step.quorum as usize
+
+            let mut missing = step.quorum;
+            let mut uninvited = None;
+            for principal in eligible {
+                if missing == 0 {
+                    break;
+                }
+                match has_way_to_log_in(state, &principal.id, at) {
+                    true => missing -= 1,
+                    false => uninvited = Some(&principal.id),
+                }
+            }
+            (missing > 0).then_some((step, uninvited))
         })?;
 
+        let remedy = match uninvited {
+            Some(id) => {
+                format!("{id} cannot log in. An administrator runs `writ identities invite {id}`")
+            }
+            None => "An administrator adds an approver with `writ identities groups`".to_owned(),
+        };
         let mut text = format!(
-            "nobody can approve this request now: it needs {}, independent of the requester. An administrator adds an \
-             approver with `writ identities groups`",
+            "nobody can approve this request now: it needs {}, independent of the requester. {remedy}",
             step.describe()
         );
         if state.has_unconfirmed_key(requester, at) {
@@ -100,6 +117,14 @@ impl Approval {
         }
         Some(text)
     }
+}
+
+/// Returns true if `id` has a login key or an invitation, or may log in through an identity provider.
+fn has_way_to_log_in(state: &ControlState, id: &PrincipalId, at: Timestamp) -> bool {
+    let credentials = &state.credentials;
+    !credentials.federation.providers.is_empty()
+        || !state.valid_login_keys(id, at).is_empty()
+        || credentials.invitations.values().any(|it| it.principal == *id && at < it.expires_at)
 }
 
 fn approver_group_names(step: &ApprovalStep) -> Vec<&str> {
