@@ -140,10 +140,12 @@ async fn list(
 /// Replaces fields of `row` with what the table of requests shows in their place.
 fn adapt_row_for_table(row: &mut Value, approval: &v1::Approval) {
     // The rows that a dry run has measured take the place of the estimate.
-    if let Some(request) = &approval.request
-        && let Some(measured_rows) = request.measured_rows()
-    {
-        row["rows_estimate"] = json!(measured_rows);
+    if let Some(request) = &approval.request {
+        row["rows_estimate"] = match (request.measured_rows(), request.rows_estimate) {
+            (Some(measured), _) => json!(measured),
+            (None, Some(estimate)) => json!(format!("{estimate:.0} (estimate)")),
+            (None, None) => Value::Null,
+        };
     }
     if row["awaits_confirmation"] == json!(true) {
         row["status"] = json!("unconfirmed");

@@ -7,7 +7,7 @@ use super::kind::{HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN};
 /// The lengths of MD5, SHA-1, SHA-224 and SHA-256 in hexadecimal. These digests have no key, so a guess reveals their input.
 const DIGEST_LENGTHS: [u8; 4] = [32, 40, 56, 64];
 
-/// Returns true if hashes of this many characters cannot be told from a digest, and so are never recognized.
+/// Returns true if hashes of this many characters cannot be distinguished from a digest, and so are never recognized.
 #[must_use]
 pub fn is_digest_length(characters: usize) -> bool {
     DIGEST_LENGTHS.map(usize::from).contains(&characters)
