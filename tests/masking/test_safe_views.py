@@ -139,6 +139,24 @@ def test_plans_errors_and_writes_reveal_nothing(dev):
     for sql in ("DELETE FROM reporting.org_mail WHERE id = 1", "UPDATE reporting.org_mail SET id = id WHERE id = 1 RETURNING email",
                 "INSERT INTO reporting.org_mail (id) VALUES (0)"):
         assert "can only read" in outcome(dev, sql), sql
+    assert "rows cannot be locked" in outcome(dev, "SELECT id FROM reporting.org_mail FOR UPDATE")
+
+
+def test_the_time_zone_of_a_session_skips_no_partition(dev):
+    # The only row is at noon on 2 January in UTC. In the session's time zone, that day has ended by then.
+    query = "SELECT count(*) AS n FROM visits JOIN customers ON id = 1 WHERE at < {} AND email LIKE '%@%'"
+    dev.direct("CREATE TABLE visits (at timestamptz) PARTITION BY RANGE (at)",
+               "CREATE TABLE early_visits PARTITION OF visits FOR VALUES FROM (MINVALUE) TO ('2026-01-02 11:00Z')",
+               "CREATE TABLE late_visits PARTITION OF visits FOR VALUES FROM ('2026-01-02 11:00Z') TO (MAXVALUE)",
+               "INSERT INTO visits VALUES ('2026-01-02 12:00Z')",
+               "CREATE VIEW reporting.plain_bound AS " + query.format("'2026-01-03'::date"),
+               "CREATE VIEW reporting.late_bound AS " + query.format("(SELECT '2026-01-03'::date)"))
+
+    assert "write that time as a subquery" in classify(dev, "plain_bound", check=False).stderr
+    declare(dev, "late_bound")
+    far_east = "SET TimeZone = 'Pacific/Kiritimati'"
+    assert outcome(dev, far_east, "TABLE reporting.late_bound").split()[-1] == "1"
+    assert outcome(dev, far_east, "TABLE reporting.late_bound", who="DIRECT").split()[-1] == "0", "control"
 
 
 @pytest.mark.parametrize("change", [

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use writ_decision::sensitivity::KnownColumns;
+use writ_model::facts::SessionEffect;
 use writ_model::mask::DeclaredView;
 use writ_model::{
     Catalog, Denial, OpaqueReason, PrincipalKind, RelationUse, StatementFacts, StatementKind,
@@ -27,7 +28,7 @@ pub fn declared_views(known: &KnownColumns, catalog: &Catalog) -> Vec<Arc<Declar
     views
 }
 
-/// Returns the denial of a statement that reads a view whose declaration has lapsed, or explains or writes a safe view.
+/// Returns the denial of a statement that reads a view whose declaration has lapsed, or explains, writes or locks a safe view.
 pub(crate) fn find_denial(request: &DecisionRequest<'_>, facts: &StatementFacts) -> Option<Denial> {
     use StatementKind as K;
     let has_kind = |kinds: &[K]| kinds.iter().any(|kind| facts.kinds.contains(kind));
@@ -53,6 +54,14 @@ pub(crate) fn find_denial(request: &DecisionRequest<'_>, facts: &StatementFacts)
                 "the plan of the safe view {schema}.{name} would reveal more about masked columns than its result"
             ),
             next_step: "leave out EXPLAIN or the view".into(),
+        });
+    }
+    if facts.session.contains(&SessionEffect::RowLocks)
+        && let Some(RelationUse { schema, name, .. }) = facts.reads.iter().find(is_safe)
+    {
+        return Some(Denial {
+            reason: format!("{schema}.{name} is a safe view, whose rows cannot be locked"),
+            next_step: "read the view in a statement without FOR UPDATE or FOR SHARE".into(),
         });
     }
 

@@ -133,8 +133,13 @@ fn compute_tag(
         return Err(Denial { reason, next_step: "classify the columns of a table instead".into() });
     }
 
-    let mut check =
-        DependencyCheck { catalog, functions: BTreeSet::new(), digest: UnorderedDigest::default() };
+    let mut check = DependencyCheck {
+        catalog,
+        functions: BTreeSet::new(),
+        digest: UnorderedDigest::default(),
+        partitioned_table: None,
+        has_early_time: false,
+    };
     check.add_relation(view)?;
     for read in &facts.reads {
         let relation = catalog.relation_by_oid(read.oid);
@@ -142,6 +147,16 @@ fn compute_tag(
     }
     if let Some(reason) = facts.opaque.first() {
         return Err(unsupported(view, reason.detail()));
+    }
+
+    // PostgreSQL skips partitions before the sealed read has replaced the session's time zone.
+    if let Some(table) = &check.partitioned_table
+        && check.has_early_time
+    {
+        let what = format!("the current time or a local time with the partitioned table {table}");
+        let next_step =
+            "write that time as a subquery, such as (SELECT current_date) or (SELECT now())";
+        return Err(Denial { next_step: next_step.into(), ..unsupported(view, &what) });
     }
 
     let settings = &catalog.implicit_code().view_inputs.settings;
@@ -175,6 +190,10 @@ struct DependencyCheck<'c> {
     /// The OIDs of the functions that were added.
     functions: BTreeSet<u32>,
     digest: UnorderedDigest,
+    /// The name of a partitioned table with a column of a date or time.
+    partitioned_table: Option<String>,
+    /// True if a view or function has a time that PostgreSQL can compute before the query runs.
+    has_early_time: bool,
 }
 
 impl DependencyCheck<'_> {
@@ -203,7 +222,13 @@ impl DependencyCheck<'_> {
         }
 
         self.digest.insert(DigestBuilder::new("relation").field(relation));
+        let has_time_column = relation.columns.iter().any(|it| is_time_type(&it.type_name));
+        if relation.kind == K::PartitionedTable && has_time_column {
+            self.partitioned_table = Some(format!("{}.{}", relation.schema, relation.name));
+        }
+
         let Some(definition) = &relation.definition else { return Ok(()) };
+        self.has_early_time |= has_early_time(definition, SqlOwner::View);
         if let Some(what) = find_unsupported_sql(definition, self.catalog, SqlOwner::View) {
             return Err(unsupported(relation, &what));
         }
@@ -234,6 +259,11 @@ impl DependencyCheck<'_> {
                              and no setting, or remove it from the view";
             let what = format!("the function {}.{}", function.schema, function.name);
             return Err(Denial { next_step: next_step.into(), ..unsupported(view, &what) });
+        }
+
+        if let Some(expression) = body.and_then(|it| it.body.as_deref()?.strip_prefix("RETURN ")) {
+            self.has_early_time |=
+                has_early_time(&format!("SELECT {expression}"), SqlOwner::Function);
         }
 
         let version = catalog.implicit_code().versions.functions.get(&oid);
@@ -364,6 +394,59 @@ fn describe_unsupported_cast(target: &pb::TypeName, catalog: &Catalog) -> Option
         catalog.implicit_code().domains.iter().any(|it| it.name.replace('"', "") == name);
     let is_object_name = OBJECT_NAME_TYPES.contains(&name.as_str());
     (is_domain || is_object_name).then(|| format!("a cast to {name}"))
+}
+
+fn is_time_type(name: &str) -> bool {
+    name == "date" || name.starts_with("timestamp")
+}
+
+/// Returns true if `sql` has a time that depends on the time zone, and that PostgreSQL can compute before the query runs.
+/// It computes a view's subquery only during the run.
+fn has_early_time(sql: &str, owner: SqlOwner) -> bool {
+    let Ok(mut query) = parse::parse_query(sql) else { return true };
+
+    let mut time_count = 0;
+    let mut subquery_count = 0;
+    query.clear_locations(&mut |node| {
+        time_count += usize::from(is_zone_dependent_time(node));
+        subquery_count += usize::from(owner == SqlOwner::View && is_subquery_of_time(node));
+    });
+    time_count > subquery_count
+}
+
+/// Returns true for the current time, and for a constant date or timestamp without a time zone.
+fn is_zone_dependent_time(node: &NodeEnum) -> bool {
+    match node {
+        NodeEnum::SqlvalueFunction(value) => is_current_time(value.op()),
+        NodeEnum::FuncCall(call) => matches!(
+            call.funcname.last().and_then(parse::as_string),
+            Some("now" | "statement_timestamp" | "transaction_timestamp")
+        ),
+        NodeEnum::TypeCast(cast) => {
+            let target = cast.type_name.as_ref().and_then(|it| it.names.last());
+            matches!(target.and_then(parse::as_string), Some("date" | "timestamp"))
+                && cast.arg.as_deref().and_then(parse::string_constant).is_some()
+        }
+        _ => false,
+    }
+}
+
+/// Returns true for `(SELECT time)`.
+fn is_subquery_of_time(node: &NodeEnum) -> bool {
+    let NodeEnum::SubLink(link) = node else { return false };
+    let Some(NodeEnum::SelectStmt(select)) =
+        link.subselect.as_ref().and_then(|it| it.node.as_ref())
+    else {
+        return false;
+    };
+    let [pb::Node { node: Some(NodeEnum::ResTarget(target)) }] = select.target_list.as_slice()
+    else {
+        return false;
+    };
+
+    let value = target.val.as_ref().and_then(|it| it.node.as_ref());
+    link.sub_link_type() == pb::SubLinkType::ExprSublink
+        && value.is_some_and(is_zone_dependent_time)
 }
 
 fn is_current_time(function: pb::SqlValueFunctionOp) -> bool {
