@@ -22,6 +22,10 @@ const IDENTIFIER_BYTES_MAX: usize = 64;
 const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
 /// The fewest digits of an identifier such as a national ID.
 const IDENTIFIER_DIGITS_MIN: usize = 6;
+/// The most letters that count as part of a number, as in a passport's. More are taken for a label, as in `card4111…`.
+const IDENTIFIER_LETTERS_MAX: usize = 2;
+/// The fewest digits of a number that is searched for without the label that touches it.
+const NUMBER_DIGITS_MIN: usize = 9;
 /// The number of digests for which an idle session keeps memory.
 const IDLE_DIGESTS_MAX: usize = 16;
 
@@ -302,10 +306,17 @@ fn has_words(text: &str) -> bool {
     let is_like_iban =
         matches!(text.as_bytes(), [b'A'..=b'Z', b'A'..=b'Z', b'0'..=b'9', b'0'..=b'9', ..])
             && !text.contains(char::is_lowercase);
-    let has_separate_letters =
-        text.contains(char::is_alphabetic) && text.contains(char::is_whitespace);
+    let letter_count = text.bytes().filter(u8::is_ascii_alphabetic).count();
+    let has_separate_letters = letter_count > 0 && text.contains(char::is_whitespace);
+    let has_label = letter_count > IDENTIFIER_LETTERS_MAX && has_long_number(text);
 
-    !text.is_ascii() || (has_separate_letters && !is_like_iban)
+    !text.is_ascii() || ((has_separate_letters || has_label) && !is_like_iban)
+}
+
+/// Returns true if a part of `text` without letters has enough digits to be an identifier by itself.
+fn has_long_number(text: &str) -> bool {
+    let mut parts = text.as_bytes().split(u8::is_ascii_alphabetic);
+    parts.any(|part| part.iter().filter(|it| it.is_ascii_digit()).count() >= NUMBER_DIGITS_MIN)
 }
 
 /// Returns the words of `text` that have an `@`.
@@ -380,6 +391,7 @@ mod tests {
             "(555) 010-0199",
             "GB82 WEST 1234 5698 7654 32",
             "c10007717",
+            "RSSMRA85T10A562S",
         ] {
             assert!(is_single_value(value), "{value}");
         }
@@ -391,6 +403,8 @@ mod tests {
             "123-45-6789,234-56-7890",
             "My card 4095028025674895 was charged twice",
             "SSN 123-45-6789",
+            "ssn-123-45-6789",
+            "card4095028025674895",
             "卡号4095028025674895",
         ] {
             assert!(!is_single_value(value), "{value}");
