@@ -252,13 +252,18 @@ fn error_from_status(config: &NodeConfig, status: &tonic::Status) -> NodeError {
     NodeError::Refused(status.message().to_owned())
 }
 
+/// Generates the key of a certificate. With P-384, the library's default, a TLS handshake costs both sides much more.
+pub fn generate_certificate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 /// Loads the identity from the data directory, or enrolls with the join token.
 ///
 /// If the configured join token has changed, the node enrolls again, because an operator only
 /// supplies a new token when the node needs one.
 pub async fn enroll_or_load(config: &NodeConfig) -> Result<NodeIdentity, NodeError> {
     let Some((identity, token_then)) = NodeIdentity::load(config)? else {
-        let key = KeyPair::generate().map_err(|e| NodeError::Certificate(e.to_string()))?;
+        let key = generate_certificate_key().map_err(|e| NodeError::Certificate(e.to_string()))?;
         return enroll(config, &key).await;
     };
     let learned = files::read(&endpoints_path(config))?.unwrap_or_default();

@@ -169,7 +169,7 @@ fn ca_certificate_params(cluster: &str, now: Timestamp) -> Result<CertificatePar
 impl CertificateAuthority {
     /// Generates a new authority. Returns its certificate and key, both in PEM format.
     pub fn generate(cluster: &str, now: Timestamp) -> Result<(String, String), CaError> {
-        let key = KeyPair::generate().map_err(authority_error)?;
+        let key = writ_node::identity::generate_certificate_key().map_err(authority_error)?;
         let certificate =
             ca_certificate_params(cluster, now)?.self_signed(&key).map_err(authority_error)?;
         Ok((certificate.pem(), key.serialize_pem()))
@@ -279,7 +279,7 @@ impl CertificateAuthority {
         host_names: &[String],
         now: Timestamp,
     ) -> Result<OwnCertificate, CaError> {
-        let key = KeyPair::generate().map_err(authority_error)?;
+        let key = writ_node::identity::generate_certificate_key().map_err(authority_error)?;
         let params = self.leaf_params(subject, host_names, now)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(authority_error)?;
         let certificate_pem = self.chain_pem(&certificate);

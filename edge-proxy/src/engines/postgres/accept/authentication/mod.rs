@@ -277,9 +277,11 @@ fn expected_sasl_refusal() -> ClientRefusal {
 /// Reads the body of a `p` message. Returns `None` if the message has another type or an invalid
 /// length.
 async fn read_auth_message(stream: &mut ClientStream) -> io::Result<Option<Secret<Vec<u8>>>> {
-    let tag = stream.read_u8().await?;
-    let length = stream.read_i32().await?;
-    let length = match usize::try_from(length) {
+    let mut header = [0; 1 + LENGTH_BYTES];
+    stream.read_exact(&mut header).await?;
+    let [tag, length @ ..] = header;
+
+    let length = match usize::try_from(i32::from_be_bytes(length)) {
         Ok(length) if tag == b'p' && (LENGTH_BYTES..=PASSWORD_BYTES_MAX).contains(&length) => {
             length - LENGTH_BYTES
         }

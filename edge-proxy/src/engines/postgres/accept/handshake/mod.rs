@@ -85,7 +85,10 @@ async fn read_startup_packet(
     stream: &mut ClientStream,
     preamble: &mut StartupNegotiation,
 ) -> io::Result<StartupAction> {
-    let mut received = Vec::new();
+    // An ordinary packet fits, and so needs no further reads. A longer one gets memory only as it arrives.
+    const USUAL_PACKET_BYTES: usize = 512;
+
+    let mut received = Vec::with_capacity(USUAL_PACKET_BYTES);
     loop {
         let count = match preamble.next_action(&received) {
             StartupAction::Read(count) => count,
