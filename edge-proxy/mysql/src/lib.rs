@@ -17,7 +17,7 @@ pub mod wire;
 pub use gate::MysqlGate;
 pub use gate::state::{MysqlDatabaseState, MysqlStateSource};
 pub use outbox::{MysqlEffect, MysqlOutbox, MysqlStep};
-pub use session::{CancelCause, CatalogCheck, MysqlSession, is_doing_long_work};
+pub use session::{CancelCause, CatalogCheck, MysqlSession, is_doing_long_work, undecided_bytes};
 pub use writ_decision::simulation::CatalogSnapshot;
 pub use writ_mysql::EdgeCall;
 pub use writ_mysql::hardening as accounts;

@@ -24,7 +24,7 @@ pub use gate::{Gate, PostgresDecision, SessionNames};
 pub use outbox::{Effect, Outbox};
 pub use session::{
     BackendStatements, Session, StepContext, can_change_sql_meaning, client_message_bytes_max,
-    closing, login_change, lost_access_reason, write_grace_period,
+    closing, login_change, lost_access_reason, undecided_bytes, write_grace_period,
 };
 
 /// The engine whose sessions this crate runs.

@@ -279,6 +279,7 @@ impl EdgeComponents {
             metrics: Arc::clone(metrics),
             clock: Arc::clone(&ports.clock),
             background_runtime: Handle::current(),
+            long_step_permits: Arc::new(Semaphore::new(super::core_count())),
         };
 
         // A semaphore panics if it is given more than `MAX_PERMITS`.

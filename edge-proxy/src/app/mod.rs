@@ -203,8 +203,7 @@ async fn start_services(
     let acceptor = Arc::new(edge.build_acceptor(login, mask_key)?);
 
     // Start the threads that run sessions, and the tasks that sessions depend on.
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let workers = Arc::new(SessionWorkers::start(cores).map_err(StartError::Threads)?);
+    let workers = Arc::new(SessionWorkers::start(core_count()).map_err(StartError::Threads)?);
     let approvals = acceptor.login.services.approvals.clone();
     edge.tasks.spawn(approvals.run_background_tasks(Arc::clone(&edge.databases)));
     edge.start_auditing(pushed_config).await?;
@@ -312,4 +311,8 @@ fn node_config(config: &EdgeProcessConfig, ports: &EdgePorts) -> NodeConfig {
         data_dir: config.data_dir.clone(),
         key_files: ports.key_files.clone(),
     }
+}
+
+fn core_count() -> usize {
+    std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }

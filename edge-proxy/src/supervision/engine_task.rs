@@ -25,7 +25,7 @@ pub(crate) struct BufferSizes {
 
 /// An engine's session core with its sockets. The event loop decides when each method is called.
 /// No method has a default (C9).
-pub(crate) trait EngineTask {
+pub(crate) trait EngineTask: Send + 'static {
     /// Returns the part of the task that is the same for every engine.
     fn supervisor(&mut self) -> &mut SessionSupervisor;
     /// Returns the session's database.
@@ -50,6 +50,8 @@ pub(crate) trait EngineTask {
     fn is_doing_long_work(&self) -> bool;
     /// Returns the sequence number of the record that must be durable before the session continues (E6).
     fn awaited_record_seq(&self) -> Option<u64>;
+    /// Returns the size of the client's input that the next step may have to analyze.
+    fn undecided_bytes(&self) -> usize;
     /// Returns the memory that counts against the edge's buffer budget.
     fn buffer_sizes(&mut self) -> BufferSizes;
 

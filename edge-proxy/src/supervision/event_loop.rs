@@ -2,9 +2,12 @@
 //!
 //! Each turn waits for one wakeup and handles it, applies the buffer budget, and lets the engine process its input.
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use tokio::task::JoinError;
 use writ_enforcement::{
     AdmissionEvent, ApprovalSubmission, ApprovalUpdate, DiagnosticMessage, EndReason,
 };
@@ -20,21 +23,60 @@ use crate::database::deployment::OUTCOME_WAIT_MAX;
 use crate::open_sessions::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::open_sessions::registry::SessionEvent;
 
+/// The size of a client's input from which it is processed on another thread, in bytes. The analysis of ordinary SQL of
+/// this size takes about a millisecond, and the change of threads about 50 µs.
+const LARGE_INPUT_BYTES_MIN: usize = 16 * 1024;
+
 /// Runs a session until it ends. The task is boxed to keep this future small.
-pub(crate) async fn run_event_loop<T: EngineTask>(mut boxed: Box<T>) -> SessionSummary {
-    let task = &mut *boxed;
+pub(crate) async fn run_event_loop<T: EngineTask>(mut task: Box<T>) -> SessionSummary {
     while task.supervisor().end_reason.is_none() {
         let awaited = task.awaited_record_seq();
-        std::future::poll_fn(|cx| poll_wakeup(task, awaited, cx)).await;
+        std::future::poll_fn(|cx| poll_wakeup(&mut *task, awaited, cx)).await;
 
-        enforce_buffer_budget(task);
-        run_step(task);
+        enforce_buffer_budget(&mut *task);
+        if task.undecided_bytes() < LARGE_INPUT_BYTES_MIN {
+            run_step(&mut *task);
+        } else {
+            task = Box::pin(run_long_step(task)).await;
+        }
     }
 
     let statements = task.statement_count();
     let summary = task.supervisor().finish(statements);
     Box::pin(task.flush_and_close()).await;
     summary
+}
+
+/// Runs a step that may analyze a large statement on another thread, so that the other sessions of this thread go on.
+async fn run_long_step<T: EngineTask>(mut task: Box<T>) -> Box<T> {
+    // A session that waits for its turn can still be cancelled, listed and ended.
+    let permits = Arc::clone(&task.supervisor().services.long_step_permits);
+    let mut turn = pin!(permits.acquire_owned());
+    let permit = loop {
+        if task.supervisor().end_reason.is_some() || task.supervisor().is_closing() {
+            run_step(&mut *task);
+            return task;
+        }
+        tokio::select! {
+            biased;
+            event = std::future::poll_fn(|cx| task.supervisor().incoming.poll_recv(cx)) => {
+                handle_event(&mut *task, event);
+            }
+            permit = &mut turn => break permit,
+        }
+    };
+
+    let step = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        run_step(&mut *task);
+        task
+    });
+    match step.await.map_err(JoinError::try_into_panic) {
+        Ok(task) => task,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and is about to drop this future.
+        Err(Err(_cancelled)) => std::future::pending().await,
+    }
 }
 
 /// Waits for a mailbox event, the engine's own work, the durability of the audit record with the

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use writ_enforcement::{ActivitySnapshot, ApprovalSubmission, DiagnosticMessage, EndReason};
 use writ_model::{ApprovalId, BindingDigest, SessionId, Timestamp, sqlstate};
 use writ_node::Clock;
@@ -57,6 +57,8 @@ pub struct SessionServices {
     /// The runtime for a session's background tasks, which must not occupy the thread that it
     /// shares with other sessions.
     pub background_runtime: Handle,
+    /// Limits the large statements that are analyzed at a time, and so their memory.
+    pub long_step_permits: Arc<Semaphore>,
 }
 
 /// The summary of a finished session.

@@ -1,7 +1,8 @@
 //! The worker threads that run sessions.
 //!
 //! Each thread has its own event loop, and a session stays on one thread until it ends. A statement
-//! therefore never waits for another core. All other work runs on the main runtime.
+//! therefore never waits for another core. A large statement is analyzed on a thread of its
+//! own, and all other work runs on the main runtime.
 
 use std::io;
 use std::sync::Arc;
@@ -45,7 +46,11 @@ impl SessionWorkers {
     pub fn start(count: usize) -> io::Result<Self> {
         let mut workers = Self { workers: Vec::new(), stop: CancellationToken::new() };
         for number in 0..count.max(1) {
-            let runtime = Builder::new_current_thread().enable_all().build()?;
+            let runtime = Builder::new_current_thread()
+                .thread_name("large-input")
+                .thread_stack_size(STACK_BYTES)
+                .enable_all()
+                .build()?;
             let handle = runtime.handle().clone();
             let stop = workers.stop.clone();
             let thread = thread::Builder::new()

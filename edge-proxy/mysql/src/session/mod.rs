@@ -79,6 +79,19 @@ struct StatementRequest {
     follows_other_statements: bool,
 }
 
+/// Returns the size of the SQL that `session` may analyze next, at most. `input` is the client's unread input.
+#[must_use]
+pub fn undecided_bytes(session: &MysqlSession, input: &[u8]) -> usize {
+    let request_bytes = match &session.phase {
+        SessionPhase::Admitting(request) => request.text.len(),
+        SessionPhase::Idle
+        | SessionPhase::Exchanging(_)
+        | SessionPhase::Answering(_)
+        | SessionPhase::Ended => 0,
+    };
+    input.len() + request_bytes + session.queries.waiting_bytes()
+}
+
 impl StatementRequest {
     fn new(text: Arc<[u8]>, form: RequestForm) -> Self {
         Self {

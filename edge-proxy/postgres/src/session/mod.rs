@@ -21,7 +21,7 @@ mod running;
 use approval::change_tracker::ChangeTracker;
 pub use approval::settings::can_change_sql_meaning;
 use freshness::{CatalogReloadState, FreshnessTracker};
-pub use handlers::client::client_message_bytes_max;
+pub use handlers::client::{client_message_bytes_max, undecided_bytes};
 pub use masking::running_access::{lost_access_reason, write_grace_period};
 use pooling::lease::ConnectionLease;
 pub use pooling::lease::{BACKEND_STATEMENTS_MAX, BackendStatements};

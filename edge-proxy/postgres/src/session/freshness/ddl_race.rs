@@ -113,6 +113,12 @@ impl DdlRaceDetector {
         self.resolves_late
     }
 
+    /// Returns true before a result starts, and while it is withheld. Most checks happen then.
+    #[inline]
+    pub(crate) fn may_check_result(&self) -> bool {
+        self.at_result_start || self.stage == ReplyHandling::Looking
+    }
+
     #[inline]
     fn catalog_freshness(&self, gate: &impl Gate) -> CatalogFreshness {
         gate.catalog_freshness(self.own_ddl == OwnDdlState::Ending)

@@ -56,6 +56,26 @@ pub fn client_message_bytes_max(tag: u8) -> usize {
     }
 }
 
+/// Returns the size of the SQL that `session` may analyze next, at most. `input` is the client's unread input.
+#[inline]
+#[must_use]
+pub fn undecided_bytes<G: Gate>(session: &Session<G>, input: &[u8]) -> usize {
+    let protocol = &session.protocol;
+    if protocol.replies.copy_in == CopyInState::Running {
+        return 0;
+    }
+
+    // The check for concurrent DDL decides a running statement again.
+    let mut running_bytes = 0;
+    if session.freshness.ddl_race.may_check_result() {
+        let running = protocol.replies.pending.iter().find_map(PendingReply::running_statement);
+        running_bytes = running.map_or(0, |run| run.decision.text.len());
+    }
+
+    let next_part_bytes = protocol.split_query.as_ref().map_or(0, |it| it.next_part_bytes());
+    input.len() + running_bytes + next_part_bytes
+}
+
 impl<G: Gate> Session<G> {
     /// Processes bytes from the client and returns the number consumed. Call it again with the
     /// remaining bytes when more arrive or after any event.

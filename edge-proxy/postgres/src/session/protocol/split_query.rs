@@ -75,6 +75,14 @@ impl SplitQuery {
         Some(Arc::clone(&current.sql))
     }
 
+    /// Returns the length of the client's next statement that has not been sent.
+    pub(crate) fn next_part_bytes(&self) -> usize {
+        match &self.current {
+            Some(current) if !current.is_sent => current.sql.len(),
+            _ => self.remaining.front().map_or(0, |part| part.text.len()),
+        }
+    }
+
     fn take_next_query(&mut self, status: TransactionStatus) -> Option<CurrentQuery> {
         let own = |sql: &str, role| {
             Some(CurrentQuery { sql: sql.into(), role, needs_block: false, is_sent: false })

@@ -88,6 +88,10 @@ impl EngineTask for MysqlTask {
         self.session.awaited_record_seq()
     }
 
+    fn undecided_bytes(&self) -> usize {
+        writ_edge_mysql::undecided_bytes(&self.session, &self.client.inbox)
+    }
+
     fn buffer_sizes(&mut self) -> BufferSizes {
         BufferSizes {
             from_server_bytes: self.server.peer.inbox.capacity(),

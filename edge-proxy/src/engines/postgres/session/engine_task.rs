@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::oneshot;
 use writ_audit::SessionProfile;
-use writ_edge_postgres::{StepContext, closing};
+use writ_edge_postgres::{StepContext, closing, undecided_bytes};
 use writ_enforcement::throttle::rate_limit::TokenBucket;
 use writ_enforcement::{
     ActivitySnapshot, ApprovalSubmission, ApprovalUpdate, DiagnosticMessage, EndReason,
@@ -94,6 +94,11 @@ impl EngineTask for PostgresTask {
 
     fn awaited_record_seq(&self) -> Option<u64> {
         if self.supervisor.is_closing() { None } else { self.session.awaited_record_seq() }
+    }
+
+    #[inline]
+    fn undecided_bytes(&self) -> usize {
+        undecided_bytes(&self.session, &self.client.inbox)
     }
 
     #[inline]
