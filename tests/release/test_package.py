@@ -9,7 +9,7 @@ import pytest
 
 from testkit import install_guide, tools
 from testkit.dev import until
-from testkit.paths import SAMPLE_SHOP
+from testkit.paths import ROOT, SAMPLE_SHOP
 
 from .sandbox import DebianMachine, run
 
@@ -124,3 +124,28 @@ def test_a_read_only_or_full_data_directory_stops_the_setup(machines):
         assert server.output("find /var/lib/writ /etc/writ -mindepth 1") == "/etc/writ/credentials"
         server.output("umount /var/lib/writ")
     server.output("writ init --host localhost")
+
+
+def test_the_getting_started_guide_works_with_the_package(machines):
+    guide = (ROOT / "docs/getting-started.md").read_text(encoding="utf-8")
+    start, _, load, read, refuse, delete, approve, apply, audit = re.findall(r"^```sh\n(.*?)^```$", guide, re.M | re.S)
+    laptop = machines("laptop")
+
+    def shell(block):
+        return f"set -e\n{load}{block}"
+
+    # The machine has the packages of the first line.
+    laptop.output(start.splitlines()[1])
+    assert re.search(r"(?s)\*{3}-\*{2}-\*{4}.*\d{3}-\d{2}-\d{4}", laptop.output(shell(read)))
+    assert "HINT" in laptop.run(shell(refuse)).stderr
+
+    with subprocess.Popen(laptop.command(shell(delete)), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as waiting:
+        request = next(found[0] for line in waiting.stderr if (found := re.search(r"apr-\w+", line)))
+        laptop.output(shell(approve.replace(" ID", f" {request}")))
+        assert waiting.communicate(timeout=60)[0].startswith("DELETE")
+
+    laptop.output("mkdir my-policies")
+    laptop.write("my-policies/email.cedar", re.search(r"^```cedar\n(.*?)^```$", guide, re.M | re.S)[1])
+    assert re.search(r"\w@example", laptop.output(shell(apply)))
+    until("the records", lambda: "user:dana" in laptop.output(shell(audit)))
+    laptop.output("writ dev stop")
