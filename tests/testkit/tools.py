@@ -9,6 +9,7 @@ import fcntl
 import importlib
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 import sys
@@ -145,21 +146,22 @@ def debian_root(*packages):
                                                     directory / "root")) / "root"
 
 
-def unpacked(package, release=None):
-    """Unpacks a Debian package without installing it, so that no service starts, and returns the directory.
+def _apt_for_release(directory, release):
+    """Returns an `apt-get` command with package lists of its own, so that the machine's stay as they are."""
+    (directory / "lists/partial").mkdir(parents=True)
+    (directory / "sources.list").write_text(f"deb [signed-by={DEBIAN_KEYRING}] http://deb.debian.org/debian {release} main\n")
+    apt = ["apt-get", f"-oDir::Etc::sourcelist={directory}/sources.list", "-oDir::Etc::sourceparts=/dev/null",
+           f"-oDir::State::Lists={directory}/lists", f"-oDir::Cache={directory}", "-oDir::State::status=/dev/null", "-oAPT::Sandbox::User=root"]
+    run(*apt, "-qq", "update")
+    return apt
 
-    A package from another `release` uses its own package lists, so that the machine's stay as they are.
-    """
+
+def unpacked(package, release=None):
+    """Unpacks a Debian package without installing it, so that no service starts, and returns the directory."""
     directory = CACHE / f"deb-{package}"
 
     def install():
-        apt = ["apt-get"]
-        if release:
-            (directory / "lists/partial").mkdir(parents=True)
-            (directory / "sources.list").write_text(f"deb [signed-by={DEBIAN_KEYRING}] http://deb.debian.org/debian {release} main\n")
-            apt += [f"-oDir::Etc::sourcelist={directory}/sources.list", "-oDir::Etc::sourceparts=/dev/null",
-                    f"-oDir::State::Lists={directory}/lists", f"-oDir::Cache={directory}", "-oAPT::Sandbox::User=root"]
-            run(*apt, "-qq", "update")
+        apt = _apt_for_release(directory, release) if release else ["apt-get"]
         run(*apt, "download", package, cwd=directory)
         run("dpkg-deb", "--extract", next(directory.glob("*.deb")), directory)
 
@@ -170,6 +172,25 @@ def haproxy():
     """Returns the path of HAProxy."""
     debian("liblua5.3-0", "libopentracing-c-wrapper0")
     return unpacked("haproxy") / "usr/sbin/haproxy"
+
+
+def pgbouncer():
+    """Returns the command that runs a current PgBouncer: that of Debian's testing release, with that release's libraries."""
+    directory = CACHE / "pgbouncer"
+
+    def install():
+        apt = _apt_for_release(directory, "forky")
+        wanted, libraries = ["pgbouncer"], set()
+        while wanted:
+            dependencies = run("apt-cache", *apt[1:], "depends", *wanted)
+            wanted = set(re.findall(r"Depends: (lib\S+|zlib1g)", dependencies)) - libraries
+            libraries |= wanted
+        run(*apt, "download", "pgbouncer", *libraries, cwd=directory)
+        for package in directory.glob("*.deb"):
+            run("dpkg-deb", "--extract", package, directory)
+
+    [loader] = _cached(directory, ["pgbouncer"], install).glob("usr/lib/*-linux-gnu/ld-linux-*")
+    return [loader, "--library-path", loader.parent, directory / "usr/sbin/pgbouncer"]
 
 
 def nginx():
