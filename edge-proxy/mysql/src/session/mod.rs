@@ -299,12 +299,6 @@ impl MysqlSession {
         &self.gate
     }
 
-    /// Returns the tables under which statements are decided.
-    #[must_use]
-    pub fn catalog(&self) -> &writ_model::Catalog {
-        &self.gate.state().tables.catalog.shared
-    }
-
     /// Returns the number of statements decided.
     #[must_use]
     pub fn statement_count(&self) -> u64 {

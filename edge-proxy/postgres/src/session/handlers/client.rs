@@ -400,23 +400,13 @@ impl<G: Gate> Session<G> {
         self.merge_prepared_decisions(decision, cx)
     }
 
-    /// Decides previously decided SQL again under the latest configuration.
-    pub(crate) fn decide_again(
-        &mut self,
-        text: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> Option<Arc<PostgresDecision>> {
-        let decision = self.decide_with_estimate(text, cx)?;
-        self.merge_prepared_decisions(decision, cx)
-    }
-
     /// Completes the `decision` on SQL that uses objects which the session created earlier. Checks
     /// that the user may still see the data in its temporary tables and cursors. If the SQL has an
     /// EXECUTE, returns a decision that also covers the prepared statements that it runs.
     ///
     /// A refusal is a decision too. Returns `None` if the caller must try again after the next
     /// event, or if the session has ended.
-    fn merge_prepared_decisions(
+    pub(super) fn merge_prepared_decisions(
         &mut self,
         decision: Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,

@@ -45,7 +45,8 @@ impl<G: Gate> Session<G> {
         // EXECUTE and utility statements resolve names when they run, so the current names apply.
         let has_same_names = portal.names == *self.gate.names();
         if has_same_names || executes_prepared || is_utility(&original.facts) {
-            let fresh = self.decide_again(&original.text, cx)?;
+            let fresh = self.decide_with_estimate(&original.text, cx)?;
+            let fresh = self.merge_prepared_decisions(fresh, cx)?;
             return Some(revalidate_under_current_names(portal, fresh, &mut self.gate, cx));
         }
 

@@ -420,7 +420,8 @@ impl<G: Gate> Session<G> {
         }
 
         // Repeat both steps of the decision that was made at Parse.
-        let on_text = self.decide_again(&prepared.decision.text, cx)?;
+        let on_text = self.decide_with_estimate(&prepared.decision.text, cx)?;
+        let on_text = self.merge_prepared_decisions(on_text, cx)?;
         let fresh = bound_settings::decide_at_parse(&mut self.gate, on_text, cx.now);
         if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
             return Some(Err(fresh));

@@ -41,7 +41,7 @@ impl EngineTask for MysqlTask {
     }
 
     fn catalog(&mut self) -> &Catalog {
-        self.session.catalog()
+        &self.session.gate().state().tables.catalog.shared
     }
 
     fn statement_count(&self) -> u64 {
