@@ -113,6 +113,13 @@ def test_approved_ddl_runs_as_the_main_login_and_commits_as_it_would_directly(de
         assert direct(dev, "SELECT visits FROM people WHERE id = 2") == [("200",)]
         assert dana.rows("SELECT * FROM child") == [] and dana.value("SELECT CURRENT_USER()").startswith("app_writer")
 
+    def recorded_role(text):
+        records = f"SELECT database_role FROM statements WHERE statement_text LIKE '{text}%' ORDER BY time DESC LIMIT 1"
+        return until("the record", lambda: dev.lake(records))[0]["database_role"]
+
+    assert recorded_role("SELECT * FROM child").startswith("app_writer")
+    assert recorded_role("CREATE TABLE child") == "app"
+
 
 def test_a_session_on_the_main_login_ends_when_its_principal_gets_masks(dev):
     dev.writ("identities", "groups", "user:dana", "developers", "pii-readers", token="ADMIN")

@@ -188,7 +188,17 @@ impl MysqlSession {
             None => MeterPlan::Start { cursor: None, is_required: false },
         };
 
-        match try_admit_statement(&mut self.engine(&request, cx), decision, ready, meter) {
+        // The record names the account that runs the statement.
+        let uses_main_login = self.gate.moves_to_main_login(decision);
+        if uses_main_login {
+            self.enforcer.recorder.set_role(Some(&self.gate.state().database.username));
+        }
+        let outcome = try_admit_statement(&mut self.engine(&request, cx), decision, ready, meter);
+        if uses_main_login {
+            self.enforcer.recorder.set_role(None);
+        }
+
+        match outcome {
             AdmissionOutcome::Wait => self.keep_admitting(request),
             AdmissionOutcome::Refuse(run) => self.refuse(run, Some(&request), cx),
             AdmissionOutcome::Go(permit, run) => {
