@@ -104,7 +104,7 @@ pub(crate) struct AddDatabase {
     /// Kind of server: postgresql, or mysql for MySQL and MariaDB
     #[arg(long, default_value = writ_model::config::DatabaseEngine::USER_DEFAULT.as_str())]
     pub(crate) engine: writ_model::config::DatabaseEngine,
-    /// Server as HOST[:PORT]; several PostgreSQL servers, separated by commas, are tried in order
+    /// Server as HOST[:PORT]; several servers, separated by commas, are tried in order
     #[arg(long)]
     pub(crate) host: String,
     /// Port for hosts that do not specify one [default: 5432, or 3306 for mysql]
