@@ -90,7 +90,9 @@ def test_install_upgrade_and_remove_on_one_machine(machines, newer_package):
     assert sorted(edge_processes()) == sorted([old, new]) and "deleted" not in server.output(f"readlink /proc/{new}/exe")
     assert "1|***@***.***" in machines("laptop").output("writ connect shop -- -XAtc 'SELECT id, email FROM customers LIMIT 1'")
     # Without keep_sessions_seconds, the old process would end this idle session a second after the takeover.
-    age = "SELECT now() - state_change > '5 s' FROM pg_stat_activity WHERE pid = " + backend
+    # The session has a limited role, so the main login sees its process but not its state.
+    idle_since = server.output("writ connect shop -- -XAtc 'SELECT now()'")
+    age = f"SELECT now() - '{idle_since}' > '5 s' FROM pg_stat_activity WHERE pid = {backend}"
     until("the session to be idle for five seconds", lambda: server.output(f'writ connect shop -- -XAtc "{age}"') == "t", 30, 1)
     assert backend.isdigit() and ask("SELECT pg_backend_pid();") == backend
     session.communicate()
