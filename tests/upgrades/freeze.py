@@ -18,6 +18,8 @@ RELEASES = pathlib.Path(__file__).parent / "releases"
 RULE = '@id("frozen-rule") @reason("frozen") forbid (principal, action == Action::"Read", resource == Table::"shop/public/products");\n'
 # The parts of a `writ dev` directory that are kept. The sample database is created again.
 KEPT = ["writ-format", "control-plane", "edge", "lake", "login-keys"]
+# No test gets these ports. `writ dev` updates the path of the database's password only if the port has changed too.
+PORT_BASE = 9000
 
 
 def has_statement(dev, text):
@@ -46,6 +48,7 @@ def work(dev):
 
 def freeze(dev):
     begin = now()
+    dev.port_base = PORT_BASE
     dev.start("--separate")
     address = dev.direct("SELECT email FROM customers WHERE id = 1")
     request = work(dev)
