@@ -23,8 +23,8 @@ use crate::database::deployment::OUTCOME_WAIT_MAX;
 use crate::open_sessions::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::open_sessions::registry::SessionEvent;
 
-/// The size of a client's input from which it is processed on another thread, in bytes. The analysis of ordinary SQL of
-/// this size takes about a millisecond, and the change of threads about 50 µs.
+/// The size of a client's input from which it is processed on another thread, in bytes. Ordinary statements are smaller,
+/// and so avoid the cost of changing threads.
 const LARGE_INPUT_BYTES_MIN: usize = 16 * 1024;
 
 /// Runs a session until it ends. The task is boxed to keep this future small.
