@@ -116,7 +116,11 @@ pub fn run_named(names: &[&str]) -> Outcome {
 fn run_suites(suites: &[String], minutes_max: u64) -> Outcome {
     let table = read_table()?;
     let mut runner = StepRunner::start()?;
-    runner.require("build", BUILD_SCRIPT)?;
+
+    // With another binary under test, the suites that need a test build make their own.
+    if std::env::var_os("WRIT_TEST_BINARY").is_none() {
+        runner.require("build", BUILD_SCRIPT)?;
+    }
 
     let started = Instant::now();
     for (position, suite) in suites.iter().enumerate() {
