@@ -91,6 +91,14 @@ def test_citext_is_compared_as_postgresql_compares_it(dev, member):
     assert outcome(dev, "UPDATE members SET seats = 2 WHERE email = 'member7@example.com'") == "UPDATE 1"
     assert "example.com" not in outcome(dev, "SELECT email FROM members WHERE email = 'member7@example.com'")
 
+    # psycopg declares a binary string as text, and leaves the type of any other to the server.
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as connection:
+        for statement in "SELECT id FROM members WHERE email = {}", "SELECT id FROM members WHERE seats > 0 AND email IN ({}, 'x')", \
+                         "UPDATE members SET seats = 2 WHERE id > 0 AND email = {}":
+            counts = [connection.execute(statement.format(parameter), [address]).rowcount
+                      for parameter in ("%t", "%b") for address in ("Member7@example.com", "member7@example.com")]
+            assert counts == [1, 1, 1, 0], statement
+
 
 def test_a_selected_hash_finds_its_row_or_is_an_error(dev, member):
     dev.direct("CREATE TABLE invitations AS SELECT id, email::text FROM customers WHERE id < 9")

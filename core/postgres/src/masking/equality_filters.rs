@@ -89,6 +89,8 @@ pub(crate) struct Equality<'c> {
     comparable: &'static ComparableType,
 }
 
+const TEXT_EQUALITY: Equality<'static> = Equality { schema: BUILTIN_SCHEMA, comparable: &TEXT };
+
 /// Returns the operator with which a filter compares the real values of a column of this type, if there is one.
 pub(crate) fn find_equality<'c>(type_name: &str, catalog: &'c Catalog) -> Option<Equality<'c>> {
     if let Some(comparable) = find_comparable_type(type_name) {
@@ -360,7 +362,7 @@ pub(crate) fn restore_filters(condition: &mut Option<Box<Node>>, taken: Vec<Node
         return;
     }
     let mut parts = condition.take().map_or(Vec::new(), |whole| split_conjuncts(*whole));
-    parts.extend(taken);
+    parts.extend(taken.into_iter().flat_map(split_conjuncts));
     *condition = join_with_and(parts);
 }
 
@@ -419,10 +421,9 @@ impl Equality<'_> {
 
     /// Returns the operator that PostgreSQL selects for `value`. It compares `citext` as text if the value is cast to text.
     fn select_for_value(self, value: &Node) -> Self {
-        let text = Equality { schema: BUILTIN_SCHEMA, comparable: &TEXT };
         let Some(NodeEnum::TypeCast(cast)) = &value.node else { return self };
-        let is_text = cast.type_name.as_ref().is_some_and(|it| text.allows_cast_to(it));
-        if is_text && self.comparable.as_type == CITEXT.as_type { text } else { self }
+        let is_text = cast.type_name.as_ref().is_some_and(|it| TEXT_EQUALITY.allows_cast_to(it));
+        if is_text && self.comparable.as_type == CITEXT.as_type { TEXT_EQUALITY } else { self }
     }
 
     /// Returns `column = value` with the value cast to this type, or `None` if the cast could
@@ -437,8 +438,25 @@ impl Equality<'_> {
         if !equality.can_hold_value(value) {
             return None;
         }
-        let scalar = equality.cast(value, Vec::new());
-        Some(equality.build_comparison(pb::AExprKind::AexprOp, qualifier, column, scalar))
+        let compare = |equality: Self| {
+            let scalar = equality.cast(value, Vec::new());
+            equality.build_comparison(pb::AExprKind::AexprOp, qualifier, column, scalar)
+        };
+        let Some(NodeEnum::ParamRef(parameter)) = &value.node else {
+            return Some(compare(equality));
+        };
+        if equality.comparable.as_type != CITEXT.as_type {
+            return Some(compare(equality));
+        }
+
+        // A client can also declare a parameter as text, which only the server knows.
+        let is_not_text = mask::parse_expression(&format!(
+            "pg_catalog.pg_typeof(${}) OPERATOR(pg_catalog.<>) ALL ('{{pg_catalog.text,pg_catalog.varchar}}'::pg_catalog.regtype[])",
+            parameter.number
+        ))?;
+        let as_text = vec![Node { node: Some(is_not_text) }, compare(TEXT_EQUALITY)];
+        let has_declared_type = join_conditions(pb::BoolExprType::OrExpr, as_text)?;
+        join_conditions(pb::BoolExprType::AndExpr, vec![compare(equality), has_declared_type])
     }
 
     /// Returns `column = ANY (value)` with the value cast to an array of this type.
@@ -525,7 +543,8 @@ fn join_conditions(how: pb::BoolExprType, mut parts: Vec<Node>) -> Option<Node> 
 fn add_where_condition(query: &mut pb::SelectStmt, condition: Node) {
     // The parser flattens nested ANDs, so they would not parse back.
     let before = query.where_clause.take().map(|it| split_conjuncts(*it)).unwrap_or_default();
-    query.where_clause = join_with_and(before.into_iter().chain([condition]).collect());
+    query.where_clause =
+        join_with_and(before.into_iter().chain(split_conjuncts(condition)).collect());
 }
 
 /// Returns the query of the subselect called `alias` in a FROM item, unless it is on the nullable
