@@ -114,7 +114,9 @@ def test_literals_compare_as_in_the_view_or_are_refused(dev):
             assert dana.value(query) == str(MEMBERS)
 
         dana.rows(general)
-        assert dana.rows("SELECT DISTINCT size FROM accents WHERE id = 1") == [("groß",)]
+        assert dana.rows("SELECT size FROM accents WHERE id = 1") == [("groß",)] * 2
+        for query in "SELECT DISTINCT size FROM accents", "SELECT count(*) FROM accents WHERE size = 'gross'":
+            assert remedy in str(dana.query(query).error), query
 
 
 def test_a_view_does_not_return_rows_in_the_order_of_a_masked_index(dev):

@@ -12,10 +12,12 @@ use crate::syntax::tokens::before;
 pub(super) struct ViewLiterals<'a> {
     pub(super) tokens: &'a Tokens,
     pub(super) collation: &'a str,
+    /// The statement that reads the view.
+    pub(super) statement: &'a Tokens,
 }
 
 impl ViewLiterals<'_> {
-    /// Fails if the query could give another result under the collation `of_session`.
+    /// Fails if the query, or the statement that reads it, could give another result under the collation `of_session`.
     pub(super) fn check_collation(&self, of_session: &str) -> Result<(), String> {
         if self.collation == of_session {
             return Ok(());
@@ -27,7 +29,9 @@ impl ViewLiterals<'_> {
         if is_case_sensitive && strings.next().is_some() {
             return Err("it has a literal, and this session's collation_connection is case-sensitive, unlike the view's".to_owned());
         }
-        if strings.any(|at| self.may_depend_on_collation(at)) {
+
+        let compares_results = self.may_compare_results();
+        if strings.any(|at| self.may_depend_on_collation(at, compares_results)) {
             return Err(format!(
                 "it compares literals, which needs SET collation_connection = {}",
                 self.collation
@@ -36,8 +40,33 @@ impl ViewLiterals<'_> {
         Ok(())
     }
 
+    /// Returns true if the text in the view's result may be sorted, grouped, or compared with a string or a parameter.
+    fn may_compare_results(&self) -> bool {
+        const KEYWORDS: [&str; 9] = [
+            "distinct",
+            "except",
+            "group",
+            "intersect",
+            "max",
+            "min",
+            "order",
+            "partition",
+            "union",
+        ];
+        let sorts_or_groups =
+            |query: &Tokens| (0..query.len()).any(|at| KEYWORDS.contains(&query.keyword(at)));
+
+        let statement = self.statement;
+        let is_value = |at: usize| {
+            statement.kind(at) == TokenKind::String || statement.text(at..at + 1) == "?"
+        };
+        sorts_or_groups(self.tokens)
+            || sorts_or_groups(statement)
+            || (0..statement.len()).any(is_value)
+    }
+
     /// Returns true if two collations that ignore case could disagree on a use of the string at `at`.
-    fn may_depend_on_collation(&self, at: usize) -> bool {
+    fn may_depend_on_collation(&self, at: usize, compares_results: bool) -> bool {
         if !self.has_connection_collation(at) {
             return false;
         }
@@ -54,7 +83,7 @@ impl ViewLiterals<'_> {
 
         let is_result = self.tokens.keyword(at + 1) == "as"
             || matches!(self.tokens.keyword(before(at)), "then" | "else" | "separator");
-        !is_plain && !is_result && !self.meets_column(at)
+        !is_plain && (compares_results || !is_result) && !self.meets_column(at)
     }
 
     /// Returns true for a string without a character set of its own, such as `_binary`.
@@ -98,7 +127,7 @@ impl ViewLiterals<'_> {
         self.has_column(last..last + 1)
     }
 
-    /// The server quotes every name in a self.tokens.
+    /// The server quotes every name in a definition.
     fn has_column(&self, mut range: Range<usize>) -> bool {
         range.any(|at| self.tokens.kind(at) == TokenKind::Name)
     }

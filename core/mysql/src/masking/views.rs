@@ -15,7 +15,7 @@ use crate::NameScope;
 use crate::analyzer::{IndirectUse, StatementAnalyzer, tables_behind};
 use crate::catalog::MysqlTable;
 use crate::column_uses::{possible_column, qualifier};
-use crate::syntax::lexer::{ServerVersion, TokenKind, Tokens, tokenize};
+use crate::syntax::lexer::{TokenKind, Tokens, tokenize};
 use crate::syntax::scan::QueryOutput;
 use crate::syntax::tokens::{before, quote_name};
 
@@ -130,7 +130,7 @@ impl MaskedViews {
         session: &NameScope,
         depth: usize,
     ) -> Result<MaskedView, String> {
-        let tokens = exact_definition(view, user.catalog.version, session)?;
+        let tokens = exact_definition(view, user, session)?;
         let names = NameScope { database: Some(view.schema.clone()), ..NameScope::default() };
         let mut analyzer = StatementAnalyzer::new(&tokens, user.catalog, &names);
         analyzer.read_query(0, &mut BTreeSet::new());
@@ -190,11 +190,12 @@ fn may_reveal_masked_value(
 /// Returns a view's query with the database before each table. Fails if the server could read it differently from the view.
 fn exact_definition(
     view: &MysqlTable,
-    version: ServerVersion,
+    user: &StatementAnalyzer<'_>,
     session: &NameScope,
 ) -> Result<Tokens, String> {
     const UNREADABLE: &str = "Writ cannot reproduce its literals exactly";
     let is_latin1 = false;
+    let version = user.catalog.version;
 
     let definition = view.exact_definition.as_ref().ok_or(UNREADABLE)?;
     let qualified = crate::qualify_tables(definition.as_bytes(), version, &view.schema);
@@ -213,7 +214,11 @@ fn exact_definition(
         return Err("it has a literal in another character set".to_owned());
     }
 
-    let literals = ViewLiterals { tokens: &tokens, collation: &view.literal_collation };
+    let literals = ViewLiterals {
+        tokens: &tokens,
+        collation: &view.literal_collation,
+        statement: user.tokens,
+    };
     literals.check_collation(&session.literal_collation)?;
     if session.reads_empty_string_as_null && definition.contains("''") {
         return Err(
