@@ -31,8 +31,10 @@ const PATHS_MAX: usize = 400;
 const VALUES_MAX: usize = 1_000;
 /// Words in the name of an object whose keys are data, such as `votes_by_user`.
 const MAP_WORDS: &str = "by per map users members accounts customers contacts people owners";
-/// Words in the name of a key whose long numbers are IDs, times or amounts.
-const COUNTED_WORDS: &str = "id ids at time timestamp ts date ms duration count total amount cents price size bytes version";
+/// Words in the name of a key whose long numbers are IDs or amounts.
+const COUNTED_WORDS: &str = "id ids ms duration count total amount cents price size bytes version";
+/// Words in the name of a key whose long numbers are times, if they have the form of one.
+const TIME_WORDS: &str = "at time timestamp ts date";
 /// The standard names with a number in them. Any other number in a key may be an ID.
 const WORDS_WITH_DIGITS: &str =
     "2fa 3ds b2b e2e i18n ipv4 ipv6 md5 oauth2 p50 p90 p95 p99 s3 sha1 sha256 utf8 v1 v2 v3";
@@ -130,8 +132,10 @@ fn may_identify_person(words: &[String], texts: &[&str]) -> bool {
     const DEGREES_MAX: f64 = 180.0;
 
     let is_counted = name_hints::has_listed_word(words, COUNTED_WORDS);
+    let names_time = name_hints::has_listed_word(words, TIME_WORDS);
     let is_long_number = |text: &str| {
-        !is_counted && text.len() >= CODE_DIGITS_MIN && text.bytes().all(|it| it.is_ascii_digit())
+        let is_explained = is_counted || (names_time && has_time_format(text));
+        !is_explained && text.len() >= CODE_DIGITS_MIN && text.bytes().all(|it| it.is_ascii_digit())
     };
     let is_coordinate = |text: &str| {
         let decimals = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
@@ -146,6 +150,16 @@ fn may_identify_person(words: &[String], texts: &[&str]) -> bool {
             || is_capitalized_word(text)
     };
     words.last().is_some_and(|word| word == "pin") || percent_matching(texts, may_identify) >= 50
+}
+
+/// Returns true for the digits of a date such as 20270131, of a time of day, or of a Unix time between 2001 and 2033.
+fn has_time_format(digits: &str) -> bool {
+    match digits.len() {
+        6 => true,
+        8 | 14 => digits.starts_with("19") || digits.starts_with("20"),
+        10 | 13 | 16 | 19 => digits.starts_with('1'),
+        _ => false,
+    }
 }
 
 /// Returns true for a word such as a surname that no list has.

@@ -18,17 +18,17 @@ fn harmless_keys(make: impl FnMut(&mut Numbers) -> String) -> Vec<String> {
 fn codes_numbers_and_flags_are_harmless_at_any_depth() {
     let keys = harmless_keys(|n| {
         format!(
-            r#""state": "{}", "user_id": {}, "alerts": {{"email": true}}, "tags": ["new"], "items": [{{"count": 2}}]"#,
+            r#""state": "{}", "seen_at": 1799000000, "user_id": {}, "alerts": {{"email": true}}, "tags": ["new"], "items": [{{"count": 2}}]"#,
             n.pick(&["ready", "failed"]),
             n.below(5_000)
         )
     });
-    assert_eq!(keys, ["alerts.email", "items.*.count", "state", "tags.*", "user_id"]);
+    assert_eq!(keys, ["alerts.email", "items.*.count", "seen_at", "state", "tags.*", "user_id"]);
 }
 
 #[test]
 fn sensitive_and_uncertain_values_are_not_harmless() {
-    let entries: [fn(&mut Numbers) -> String; 14] = [
+    let entries: [fn(&mut Numbers) -> String; 15] = [
         |n| format!(r#""ref": "{}""#, n.pick(&["4111111111111111", "5555555555554444"])),
         |n| format!(r#""pin": "{}""#, n.digits(4)),
         |n| format!(r#""who": "W{}""#, n.token(&BASE62[36..], 6).to_lowercase()),
@@ -40,6 +40,7 @@ fn sensitive_and_uncertain_values_are_not_harmless() {
             )
         },
         |n| format!(r#""via": 1250555{}"#, n.digits(4)),
+        |n| format!(r#""reach_at": 250555{}"#, n.digits(4)),
         |n| format!(r#""code": 1{}"#, n.digits(5)),
         |n| format!(r#""salary": {}"#, n.below(90_000)),
         |n| format!(r#""peer": "198.51.100.{}""#, n.below(250)),
