@@ -160,7 +160,7 @@ fn describe_barriers(database: &str, engine: DatabaseEngine, roles: &RoleReport)
     for role in roles.roles.iter().filter(|role| !role.reads_masked.is_empty()) {
         exceptions.insert(format!("{} ({})", role.reads_masked, role.needed_by));
     }
-    let exceptions = abbreviate_list(&Vec::from_iter(exceptions), "; ");
+    let exceptions = Vec::from_iter(exceptions).join("; ");
     format!("{database}: the edge and {} both enforce masks, except for {exceptions}", engine.label)
 }
 

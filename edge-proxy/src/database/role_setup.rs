@@ -45,7 +45,7 @@ pub(crate) fn role_status(role: &LimitedRole, needed_by: &str, exists: bool) -> 
     RoleStatus {
         name: role.name.clone(),
         reads: role.describe(),
-        reads_masked: role.access.describe_masked(),
+        reads_masked: role.describe_masked(),
         needed_by: needed_by.to_owned(),
         exists,
     }

@@ -246,9 +246,8 @@ impl ColumnAccess {
         self.describe_uses(|_| true)
     }
 
-    /// Describes the columns that are masked although the role reads them. Only the edge protects those.
-    #[must_use]
-    pub fn describe_masked(&self) -> String {
+    /// Describes the columns that are masked although the role reads them.
+    pub(super) fn describe_masked(&self) -> String {
         self.describe_uses(|column_use| column_use.mask.is_some())
     }
 

@@ -84,6 +84,17 @@ impl LimitedRole {
         parts.join("; ")
     }
 
+    /// Describes the masked columns that the role can read. Only the edge protects those.
+    #[must_use]
+    pub fn describe_masked(&self) -> String {
+        let mut parts = vec![self.access.describe_masked()];
+        parts.extend(
+            self.owned_schemas.keys().map(|schema| format!("everything in its schema {schema}")),
+        );
+        parts.retain(|part| !part.is_empty());
+        parts.join("; ")
+    }
+
     /// Returns true if the role reads no sensitive column, and owns no schema.
     #[must_use]
     pub fn is_base(&self) -> bool {

@@ -96,7 +96,7 @@ impl StatementEvaluator {
             ..StatementFacts::default()
         };
 
-        let reads_masked = self.role.as_ref().map(|role| role.access.describe_masked());
+        let reads_masked = self.role.as_ref().map(|role| role.describe_masked());
         let query = format!(
             "SELECT '{}' AS login, SESSION_USER AS role, {} AS reads_masked",
             self.login_kind().as_str(),

@@ -103,7 +103,7 @@ impl MysqlTask {
     pub(super) fn start_call(&mut self, call: EdgeCall) {
         let database = Arc::clone(&self.database);
         let gate = self.session.gate();
-        let reads_masked = gate.limited_role().map(|role| role.access.describe_masked());
+        let reads_masked = gate.limited_role().map(|role| role.describe_masked());
         let login = json!([
             gate.login_kind().as_str(),
             gate.account_name(),
