@@ -12,8 +12,8 @@ def now():
     return datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
-def writ_json(dev, *args, token):
-    return json.loads(dev.writ(*args, "--json", token=token).stdout)
+def writ_json(dev, *args, token, check=True):
+    return json.loads(dev.writ(*args, "--json", token=token, check=check).stdout)
 
 
 def show(dev, request, who="DBA1"):
@@ -31,7 +31,8 @@ def wait_for_edge(dev):
 
 def observe(dev, service, length):
     """Puts a service into observe mode."""
-    request = writ_json(dev, "policy", "observe", f"service:{service}", "--for", length, "--reason", "a test", token="ADMIN")
+    request = writ_json(dev, "policy", "observe", f"service:{service}", "--for", length, "--reason", "a test", token="ADMIN",
+                        check=not dev.two_administrators)
     assert request["status"] == ("pending" if dev.two_administrators else "active")
     if dev.two_administrators:
         dev.approve_as_second_administrator(request["id"])

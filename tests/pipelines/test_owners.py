@@ -54,6 +54,10 @@ def test_the_server_confines_the_role_of_an_owner(dev):
     assert not may(f"has_schema_privilege('{role}', 'public', 'CREATE')")
     assert not may(f"has_database_privilege('{role}', current_database(), 'CREATE')")
     assert not may(f"has_column_privilege('{role}', 'staff', 'salary', 'SELECT')")
+
+    # The server is no barrier inside the owned schema, and the commands say so.
+    assert "everything in its schema scratch" in dev.writ("whoami", "--database", "shop", token="ANALYST").stdout
+    assert "everything in its schema marts_staging" in dev.writ("doctor", token="ADMIN", check=False).stdout
     assert not may(f"has_table_privilege('{role}', 'staff', 'TRUNCATE')")
     until("a clean check", lambda: dev.writ("databases", "harden", "shop", "--check", token="ADMIN", check=False).returncode == 0, interval=1)
 
@@ -172,7 +176,8 @@ def test_suggest_proposes_ownership_and_the_evidence_pack_accepts_it(dev):
     shop, begin = PipelineShop(dev, "postgresql"), now()
     dev.writ("identities", "add", "service:loader", token="ADMIN")
     dev.env["LOADER_EDGE_TOKEN"] = dev.writ("token", "issue", "service:loader", "--for", "edge/prod", token="ADMIN").stdout.strip()
-    request = json.loads(dev.writ("policy", "observe", "service:loader", "--for", "10m", "--reason", "trial", "--json", token="ADMIN").stdout)
+    request = json.loads(dev.writ("policy", "observe", "service:loader", "--for", "10m", "--reason", "trial", "--json", token="ADMIN",
+                                  check=False).stdout)
     dev.approve_as_second_administrator(request["id"])
     until("observe mode", lambda: "observe" in dev.writ("identities", "list", token="ADMIN").stdout)
 

@@ -91,7 +91,9 @@ def test_an_approved_join_token_is_printed_while_the_next_awaits_approval(dev):
 
 def test_observe_mode_needs_a_second_administrator(dev):
     dev.writ("identities", "add", "service:chat", token="ADMIN")
-    request = writ_json(dev, "policy", "observe", "service:chat", "--reason", "a test", token="ADMIN")
+    requested = dev.writ("policy", "observe", "service:chat", "--reason", "a test", "--json", token="ADMIN", check=False)
+    request = json.loads(requested.stdout)
+    assert requested.returncode == 1
     assert request["status"] == "pending" and "another administrator" in refusal(dev, "approvals", "approve", request["id"], token="ADMIN")
     assert "admins" in refusal(dev, "approvals", "approve", request["id"], token="DBA1")
     approve(dev, request["id"], "DBA2")

@@ -49,7 +49,7 @@ pub(super) async fn run(
     };
     let value = json!({ "id": id, "status": status, "ends_at": ends_at });
     print_result(settings.format, &text, &value);
-    Ok(CommandOutcome::Done)
+    Ok(if is_pending { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
 /// Revokes each pending or active approval of observe mode for `service`. Fails if there is none.
