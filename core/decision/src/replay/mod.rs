@@ -268,6 +268,8 @@ impl UnrecordedInputs {
 struct ReplayedDecision {
     decision: Decision,
     masks: ColumnMasks,
+    /// The masks if each column that may be a JSON document with harmless keys is one.
+    document_masks: ColumnMasks,
     role: Option<String>,
     /// The session's time limits, in milliseconds.
     session_limits: [u64; 5],
@@ -280,6 +282,7 @@ impl ReplayedDecision {
         Self {
             decision,
             masks: Default::default(),
+            document_masks: Default::default(),
             role: Default::default(),
             session_limits: Default::default(),
             visible_activity: Default::default(),
@@ -366,8 +369,12 @@ impl RecordedDecision<'_> {
             Err(decision) => return refused(*decision),
         };
 
-        match session.masks_for_columns(self.sensitive) {
-            Ok(masks) => ReplayedDecision {
+        let masks = session.masks_for_columns(self.sensitive).and_then(|masks| {
+            Ok((masks, session.masks_for_columns(&possible_documents(self.sensitive))?))
+        });
+        match masks {
+            Ok((masks, document_masks)) => ReplayedDecision {
+                document_masks,
                 decision: session.decide_facts(self.facts, self.sensitive),
                 masks,
                 role: session.role().map(str::to_owned),
@@ -457,6 +464,12 @@ impl RecordedDecision<'_> {
         let is_refused = |decision: &Decision| matches!(decision.verdict, Verdict::Deny(_));
         if !is_refused(old) && !is_refused(new) {
             changes.extend(self.mask_changes(&before.masks, &after.masks));
+            for (change, column) in self.mask_changes(&before.document_masks, &after.document_masks)
+            {
+                if !changes.contains(&(change, column.clone())) {
+                    changes.insert((change, format!("{column} (if it holds JSON)")));
+                }
+            }
             changes.extend(Self::session_changes(&before, &after));
         }
 
@@ -559,6 +572,19 @@ impl RecordedDecision<'_> {
         let Some(mask) = mask else { return false };
         *mask == MaskKind::Redact || mask.clone().combine(other.clone()) == *mask
     }
+}
+
+/// Returns the columns that the classifier can have found harmless keys in, each with such a key. A record has neither a
+/// column's type nor its keys.
+fn possible_documents(sensitive: &[ColumnSensitivity]) -> Vec<ColumnSensitivity> {
+    const DOCUMENT_TAGS: [&str; 2] = ["pii.free_text", "secret.key"];
+
+    let documents = sensitive.iter().filter(|it| DOCUMENT_TAGS.contains(&it.tag.as_str()));
+    let columns: BTreeSet<&ColumnRef> = documents.map(|it| &it.column).collect();
+    let tagged = sensitive.iter().filter(|it| columns.contains(&it.column));
+    tagged
+        .map(|it| ColumnSensitivity { harmless_keys: ["key".to_owned()].into(), ..it.clone() })
+        .collect()
 }
 
 /// Returns true if a statement may no longer match or compute on a masked column. Its facts do not say whether it does.
