@@ -253,6 +253,13 @@ def test_payment_data_keeps_a_document_wholly_masked_unless_a_rule_asks(dev):
         assert json.loads(outcome(dev, "SELECT body FROM charges WHERE id = 1")) == {"***": "***", "attempts": 1}
         assert "card_number" not in readable(dev, dev.psql("ANALYST", WHO))
 
+        use_policy(dev, "")
+        proposed = dev.work / "redact.cedar"
+        proposed.write_text(mask_rule("redact", "pii.free_text"), encoding="utf-8")
+        assert "risk" in outcome(dev, "SELECT body FROM replies WHERE id = 1")
+        plan = lambda: dev.writ("policy", "plan", proposed, token="ADMIN", check=False).stdout
+        until("the plan to have the change", lambda: "public.replies.body (if it holds JSON)" in plan(), interval=0.5)
+
         use_policy(dev, mask_rule("redact", "pii.free_text"))
         assert outcome(dev, "SELECT body FROM replies WHERE id = 1") == '"***"'
         assert "body" not in readable(dev, dev.psql("ANALYST", WHO), "replies")
@@ -279,3 +286,23 @@ def test_a_new_key_changes_no_role_and_a_writer_cannot_uncover_a_sensitive_key(d
                    "'email', 'a@example.com') FROM generate_series(1, 2000) n")
         until("the new key", lambda: harmless_keys(dev, "public.tasks.args") == ["attempts", "priority"], interval=0.5)
         assert session.execute("SELECT current_user, max(args->>'priority') FROM tasks").fetchone() == (role, "2")
+
+
+def test_a_computation_on_a_harmless_key_fails_where_its_value_is_masked(dev):
+    dev.direct(f"""CREATE TABLE events (id int PRIMARY KEY, state text, body jsonb, raw json);
+                   INSERT INTO events SELECT n, 'new', {DOCUMENT}, {DOCUMENT} FROM generate_series(1, 3000) n""")
+    until("the keys", lambda: outcome(dev, "SELECT body->>'risk', raw->>'risk' FROM events WHERE id = 2", "DEVELOPER") == "2|2", interval=0.3)
+    dev.direct("""UPDATE events SET body = body || jsonb_build_object('decline_code', repeat('x', 3000),
+                      'tags', to_jsonb(array_fill('web'::text, '{1001}')), 'items', to_jsonb(array_fill('{"count": 2}'::jsonb, '{1001}'))) WHERE id = 1;
+                  UPDATE events SET raw = body WHERE id = 1""")
+
+    wrong = ["SELECT count(*) FROM events WHERE body->>'decline_code' LIKE 'x%'", "SELECT max(length(raw->>'decline_code')) FROM events",
+             "SELECT body->>'decline_code', count(*) FROM events GROUP BY 1", "SELECT count(*) FROM events WHERE body->'tags' ? 'web'",
+             """SELECT count(*) FROM events WHERE body @> '{"items": [{"count": 2}]}'""", "SELECT count(body #> '{items,0,count}') FROM events",
+             "UPDATE events SET state = 'seen' WHERE id = 1 RETURNING length(body->>'decline_code')", "CREATE TEMP TABLE kept AS TABLE events"]
+    assert {sql: found[:200] for sql in wrong if "is masked in some rows" not in (found := outcome(dev, sql, "DEVELOPER"))} == {}
+
+    # Other keys and other rows are exact, and a selected value shows its mask.
+    for sql in "SELECT sum((body->'risk')::int) FROM events", "SELECT count(*) FROM events WHERE id > 1 AND body->>'decline_code' = 'none'":
+        assert outcome(dev, sql, "DEVELOPER") == dev.direct(sql)
+    assert outcome(dev, "SELECT body->>'decline_code' FROM events WHERE id = 1", "DEVELOPER") == "***"

@@ -1,5 +1,6 @@
 """A statement on masked columns gives the right answer, a visible mask or an error (E10)."""
 
+import contextlib
 import re
 
 import psycopg
@@ -202,6 +203,43 @@ def test_a_copy_in_a_temporary_table_has_the_rules_of_its_masks(dev, hashed_for_
         for session in other, developer:
             session.execute("CREATE TEMP TABLE kept AS SELECT DATE '2001-02-03' AS birth_date")
             assert str(session.execute(oldest).fetchone()[0]) == "2001-02-03"
+
+
+@pytest.mark.parametrize("undone", [
+    "BEGIN; DROP TABLE kept; CREATE TEMP TABLE kept (birth_date date); ROLLBACK",
+    "BEGIN; SAVEPOINT s; ALTER TABLE kept RENAME birth_date TO day; ROLLBACK TO s; COMMIT",
+    "BEGIN; ALTER TABLE kept DROP birth_date; SELECT 1 / 0; COMMIT",
+    "ALTER TABLE kept RENAME birth_date TO id",
+])
+def test_a_temporary_table_keeps_the_rules_of_its_masks_after_a_rollback(dev, undone):
+    oldest = "SELECT min(birth_date) FROM kept"
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as developer:
+        developer.execute("CREATE TEMP TABLE kept AS SELECT id, birth_date FROM customers")
+        for statement in undone.split("; "):
+            with contextlib.suppress(psycopg.errors.DivisionByZero, psycopg.errors.DuplicateColumn):
+                developer.execute(statement)
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="wrong answer"):
+            developer.execute(oldest)
+
+        # Negative control: a committed replacement has no masks, whatever fails later.
+        for statement in "BEGIN", "DROP TABLE kept", "CREATE TEMP TABLE kept (birth_date date)", "COMMIT", "BEGIN", "ROLLBACK":
+            developer.execute(statement)
+        assert developer.execute(oldest).fetchall() == [(None,)]
+
+
+def test_a_temporary_table_computes_no_column_from_a_mask(dev):
+    generated = "year numeric GENERATED ALWAYS AS (extract(year FROM birth_date)) STORED"
+    with psycopg.connect(dev.url("DEVELOPER"), autocommit=True) as developer:
+        developer.execute("CREATE TEMP TABLE kept AS SELECT id, birth_date FROM customers")
+        developer.execute(f"CREATE TEMP TABLE years (id int, birth_date date, {generated})")
+        developer.execute("CREATE TEMP TABLE alike (LIKE years INCLUDING ALL)")
+        for sql in (f"ALTER TABLE kept ADD {generated}", "ALTER TABLE kept ALTER id TYPE numeric USING extract(year FROM birth_date)",
+                    "INSERT INTO years TABLE kept", "INSERT INTO alike TABLE kept"):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege, match="customers.birth_date is masked"):
+                developer.execute(sql)
+
+        developer.execute("ALTER TABLE kept ALTER id TYPE bigint")
+        assert developer.execute("INSERT INTO years SELECT id, '2001-02-03' FROM kept LIMIT 0").rowcount == 0
 
 
 def test_a_copied_mask_does_not_replace_the_real_value(dev):

@@ -51,6 +51,7 @@ pub use impact::{
 pub use index_order::{indexes_ordered_by_masks, probes_index_order};
 pub use lineage::{HashParameter, MaskComputation, MaskUses, unmasked_view_columns};
 pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
+pub use mask_sql::json_masks::MASKED_KEY_ERROR;
 pub use mask_sql::write_back::{AssignedNumber, MaskWriteBack, OmissionRule, ZeroMaskUses};
 pub use masking::mask_write_back::{
     DOCUMENT_OVERWRITE_ERROR, MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR,

@@ -189,6 +189,7 @@ impl Analysis {
         // with a subquery, which can omit the columns that the query does not use.
         let mut analyzer = Analyzer::new(catalog, names, Some(masks));
         analyzer.rewriter.known_reads = Some(&self.facts.reads);
+        analyzer.rewriter.computed_keys.clone_from(&computations.computed_keys);
         analyzer.rewriter.named_columns = NamedColumns::find(&mut tree);
         analyze_statements(&mut analyzer, &mut tree);
         let Analyzer { resolver, collector, rewriter, .. } = analyzer;

@@ -42,6 +42,12 @@ macro_rules! gate_stubs {
             false
         }
         fn note_forwarded(&mut self, _decision: &PostgresDecision, _now: Timestamp) {}
+        fn track_temporary_tables(
+            &mut self,
+            _: writ_edge_postgres::gate::SessionEvent<'_>,
+            _now: Timestamp,
+        ) {
+        }
         fn note_row_quoted(&self, _relation: (&str, &str), _now: Timestamp) {}
         fn has_read_new_tags(&self, _now: Timestamp) -> bool {
             false

@@ -9,6 +9,7 @@ use writ_model::{Catalog, ColumnMasks, OpaqueReason, RelationUse, StatementFacts
 
 use crate::analyzer::references::{ColumnReferences, NamedRelation};
 use crate::analyzer::writes::{ProposedRows, WriteExtents};
+use crate::mask_sql::json_masks::ComputedKeys;
 use crate::mask_sql::named_columns::NamedColumns;
 use crate::mask_sql::splice::Splice;
 use crate::mask_sql::write_back::{AssignedNumber, MaskWriteBack};
@@ -116,6 +117,8 @@ pub(crate) struct MaskRewriter<'a> {
     pub(crate) known_reads: Option<&'a BTreeSet<RelationUse>>,
     /// The columns that the client's SQL names, if subselects may omit the others.
     pub(crate) named_columns: Option<NamedColumns>,
+    /// The keys whose values must not be masks.
+    pub(crate) computed_keys: ComputedKeys,
     /// The first reason why the rewrite cannot be sound.
     pub(crate) refusal: Option<OpaqueReason>,
     /// The expression that replaces the current column reference.

@@ -12,9 +12,10 @@ use writ_model::mask::{ColumnMask, DocumentKeys};
 use writ_model::{Column, ColumnRef, MaskKind};
 
 use super::helpers::is_column;
+use super::mask_lookup::MaskLookup;
 use super::masked;
 use super::{LineageAccumulator, LineagePass, LineageScope};
-use crate::mask_sql::json_masks::{is_array_of_scalars, steps_below};
+use crate::mask_sql::json_masks::{ComputedKeys, is_array_of_scalars, steps_below};
 use crate::mask_sql::mask_expressions::{is_constant, is_json};
 use crate::syntax_tree::parse;
 
@@ -45,7 +46,10 @@ pub(super) fn trace_operation<'a>(
     sum: &mut LineageAccumulator,
 ) -> bool {
     if parse_lookup(node).is_some() {
-        parse_access(node).trace_value(pass, scope, sum);
+        let is_returned = pass.returned_items.iter().any(|item| {
+            matches!(&item.node, Some(NodeEnum::ResTarget(it)) if it.val.as_deref().is_some_and(|value| std::ptr::eq(value, node)))
+        });
+        parse_access(node).trace_value(is_returned, pass, scope, sum);
         return true;
     }
 
@@ -68,6 +72,42 @@ pub(super) fn trace_operation<'a>(
     part.mark_if_document(pass);
     sum.add(&part.into_lineage(false));
     true
+}
+
+/// Returns the select list of a statement that sends its values to the client without comparing them.
+pub(super) fn returned_items(statement: &Node) -> &[Node] {
+    match &statement.node {
+        Some(NodeEnum::SelectStmt(select))
+            if select.group_clause.is_empty()
+                && select.distinct_clause.is_empty()
+                && select.into_clause.is_none() =>
+        {
+            &select.target_list
+        }
+        _ => &[],
+    }
+}
+
+/// Returns the harmless keys whose masks would falsify a result. The statements have looked up the `computed` keys, and
+/// copied the `stored` columns into temporary tables.
+pub(super) fn keys_to_check(
+    lookup: MaskLookup<'_>,
+    mut computed: ComputedKeys,
+    stored: Vec<SourceColumn>,
+) -> ComputedKeys {
+    // Nothing checks the later uses of a copy in a temporary table.
+    for source in stored {
+        if let Some(keys) = lookup.find(source).and_then(shown_keys) {
+            computed.entry(source).or_default().extend(keys);
+        }
+    }
+
+    computed.retain(|source, paths| {
+        lookup.find(*source).zip(lookup.masks).is_some_and(|((name, column, _), masks)| {
+            !paths.is_empty() && is_json(&column.type_name) && !masks.may_compute_on_mask(&name)
+        })
+    });
+    computed
 }
 
 /// Returns true if the result of the function `name` depends on the keys or the form of a document.
@@ -146,9 +186,10 @@ impl<'a> KeyAccess<'a> {
         (part, documents)
     }
 
-    /// Adds the result of the lookups to `sum`.
+    /// Adds the result of the lookups to `sum`. With `is_returned`, the client would see a mask in that result.
     fn trace_value(
         &self,
+        is_returned: bool,
         pass: &mut LineagePass<'a>,
         scope: &LineageScope<'a, '_>,
         sum: &mut LineageAccumulator,
@@ -158,7 +199,12 @@ impl<'a> KeyAccess<'a> {
 
         for (source, keys) in documents {
             let steps = steps_below(&keys, path);
-            if steps.is_empty() && keys.contains(path) {
+            let is_scalar = steps.is_empty() && keys.contains(path);
+            if !is_returned && (is_scalar || is_array_of_scalars(&keys, path)) {
+                pass.computed_keys.entry(source).or_default().insert(path.to_owned());
+            }
+
+            if is_scalar {
                 if !self.is_text {
                     part.sources.push(harmless_value_source(source));
                 }
@@ -191,9 +237,12 @@ impl<'a> KeyAccess<'a> {
         let (mut left, documents) = self.trace_operands(pass, scope);
         let path = self.path.as_deref().unwrap_or_default();
         for (source, keys) in documents {
-            if !is_exact_test(test, &keys, path) {
-                left.sources.push(source);
-                left.mark_if_document(pass);
+            match tested_values(test, &keys, path) {
+                Some(paths) => pass.computed_keys.entry(source).or_default().extend(paths),
+                None => {
+                    left.sources.push(source);
+                    left.mark_if_document(pass);
+                }
             }
         }
         sum.add(&left.into_lineage(false));
@@ -208,30 +257,39 @@ fn is_document_test(operator: &pb::AExpr) -> bool {
     matches!(operator_name(operator), Some("?" | "?|" | "?&" | "@>" | "<@" | "@?" | "@@"))
 }
 
-/// Returns true if a test of the value at `path` looks only at the harmless `keys`.
-fn is_exact_test(test: &pb::AExpr, keys: &BTreeSet<String>, path: &str) -> bool {
+/// Returns the paths of the values that a test of the value at `path` compares, if it looks only at the harmless `keys`.
+fn tested_values(test: &pb::AExpr, keys: &BTreeSet<String>, path: &str) -> Option<Vec<String>> {
     if is_array_of_scalars(keys, path) {
-        return true;
+        return Some(vec![path.to_owned()]);
     }
-    let Some(operand) = test.rexpr.as_deref().and_then(parse::string_constant) else {
-        return false;
-    };
+    let operand = test.rexpr.as_deref().and_then(parse::string_constant)?;
 
     match (test.kind(), operator_name(test)) {
         (pb::AExprKind::AexprOp, Some("?")) => {
-            DocumentKeys::is_plain_key(operand) && steps_below(keys, path).contains(operand)
+            let is_shown =
+                DocumentKeys::is_plain_key(operand) && steps_below(keys, path).contains(operand);
+            is_shown.then(Vec::new)
         }
-        (pb::AExprKind::AexprOp, Some("@>")) => serde_json::from_str::<Value>(operand)
-            .is_ok_and(|contained| has_only_shown_paths(&contained, keys, path)),
-        _ => false,
+        (pb::AExprKind::AexprOp, Some("@>")) => {
+            let contained = serde_json::from_str::<Value>(operand).ok()?;
+            let mut scalars = Vec::new();
+            has_only_shown_paths(&contained, keys, path, &mut scalars).then_some(scalars)
+        }
+        _ => None,
     }
 }
 
-/// Returns true if a mask with these `keys` would show all of `value`, if that were at `path`.
-fn has_only_shown_paths(value: &Value, keys: &BTreeSet<String>, path: &str) -> bool {
+/// Returns true if a mask with these `keys` would show all of `value`, if that were at `path`. Adds the paths of its
+/// scalars to `scalars`.
+fn has_only_shown_paths(
+    value: &Value,
+    keys: &BTreeSet<String>,
+    path: &str,
+    scalars: &mut Vec<String>,
+) -> bool {
     let steps = steps_below(keys, path);
-    let is_shown = |step: &str, child: &Value| {
-        has_only_shown_paths(child, keys, &DocumentKeys::child_path(path, step))
+    let mut is_shown = |step: &str, child: &Value| {
+        has_only_shown_paths(child, keys, &DocumentKeys::child_path(path, step), scalars)
     };
 
     match value {
@@ -245,7 +303,10 @@ fn has_only_shown_paths(value: &Value, keys: &BTreeSet<String>, path: &str) -> b
             steps.contains(DocumentKeys::ELEMENT)
                 && elements.iter().all(|it| is_shown(DocumentKeys::ELEMENT, it))
         }
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => keys.contains(path),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+            scalars.push(path.to_owned());
+            keys.contains(path)
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use super::{
     LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TemporaryCopies, TracedColumn,
     ViewExpansion, documents, ordering, periods, stored_pseudonyms,
 };
+use crate::mask_sql::json_masks::ComputedKeys;
 use crate::mask_sql::{mask, mask_expressions};
 use crate::names::search_path::NameContext;
 use crate::syntax_tree::parse;
@@ -71,6 +72,8 @@ pub struct MaskUses {
     pub temporary_copies: Option<TemporaryCopies>,
     /// The columns that it returns as 0.
     pub returned_zeros: Vec<ColumnRef>,
+    /// The harmless keys whose values it computes with.
+    pub(crate) computed_keys: ComputedKeys,
 }
 
 /// Finds the masked columns of user tables that the statements compute with, also through views and temporary tables.
@@ -140,6 +143,8 @@ pub(crate) fn find_computations_on_masks(
         .map(|(name, ..)| name)
         .collect();
 
+    let computed_keys =
+        documents::keys_to_check(pass.mask_lookup(), pass.computed_keys, pass.copies.stored);
     let tables = pass.copies.tables;
     let temporary_copies = (tables != names.temporary_copies).then_some(tables);
     MaskUses {
@@ -147,6 +152,7 @@ pub(crate) fn find_computations_on_masks(
         hash_parameters: hash_pass.hash_parameters,
         temporary_copies,
         returned_zeros,
+        computed_keys,
     }
 }
 
@@ -181,7 +187,9 @@ fn trace_uses<'a>(pass: &mut LineagePass<'a>, tree: &'a pb::ParseResult) -> Trac
         pass.lineage.outputs.clear();
         pass.lineage.assignments.clear();
         pass.subquery_keys.clear();
+        pass.returned_items = documents::returned_items(statement);
         pass.trace_statement(statement);
+        computed_columns.extend(pass.copies.computed_on.drain(..));
         if !matches!(statement.node, Some(NodeEnum::ExplainStmt(_))) {
             returned.extend(pass.lineage.outputs.iter().flat_map(|value| &value.sources));
         }

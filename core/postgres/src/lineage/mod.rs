@@ -20,6 +20,7 @@ use writ_model::lineage::{
 use writ_model::mask::MaskMisuse;
 use writ_model::{Catalog, ColumnMasks, Relation};
 
+use crate::mask_sql::json_masks::ComputedKeys;
 use crate::names::search_path::{NameContext, ResolvedRelation};
 use crate::names::temporary_copies::TemporaryCopies;
 use crate::syntax_tree::parse;
@@ -86,6 +87,10 @@ pub(crate) struct LineagePass<'a> {
     ranking_keys: BTreeSet<SourceColumn>,
     /// The masks that have sorted a subquery without choosing its rows.
     subquery_keys: BTreeSet<SourceColumn>,
+    /// The harmless keys whose values the statements use.
+    computed_keys: ComputedKeys,
+    /// The select list of the statement, if the client gets its values as they are.
+    returned_items: &'a [Node],
     /// The temporary tables. There are none without `masks`, and inside a view.
     copies: CopyTracker<'a>,
     /// True while the pass is in one of `matched_filters`.
@@ -139,11 +144,15 @@ impl<'a> LineagePass<'a> {
             choosing_keys: BTreeSet::new(),
             ranking_keys: BTreeSet::new(),
             subquery_keys: BTreeSet::new(),
+            computed_keys: ComputedKeys::new(),
+            returned_items: &[],
             copies: CopyTracker {
                 lookup: MaskLookup { catalog, masks: None, finds_only_hashes: false },
                 names,
                 tables: TemporaryCopies::default(),
                 has_dropped: false,
+                stored: Vec::new(),
+                computed_on: Vec::new(),
             },
             is_in_matched_filter: false,
             is_in_view: false,
@@ -203,6 +212,9 @@ impl<'a> LineagePass<'a> {
         self.choosing_keys.append(&mut pass.choosing_keys);
         self.ranking_keys.append(&mut pass.ranking_keys);
         self.subquery_keys.append(&mut pass.subquery_keys);
+        for (document, paths) in std::mem::take(&mut pass.computed_keys) {
+            self.computed_keys.entry(document).or_default().extend(paths);
+        }
         Some((columns?, pass.finish()))
     }
 

@@ -1,17 +1,17 @@
 //! Follows masks into a session's temporary tables, so that a computation on the copy has the same rules (E10).
 //!
 //! A statement is noted before it runs, and can fail or be rolled back. A column therefore counts as a copy from the
-//! statement that stores a mask in it until a new table takes its table's name.
+//! statement that stores a mask in it until a new table takes its table's name, and again if that is rolled back.
 
 use pg_query::protobuf::a_const::Val;
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::lineage::Derivation;
+use writ_model::lineage::{Derivation, SourceColumn};
 
 use super::helpers::rename_columns;
 use super::mask_lookup::MaskLookup;
 use super::{LineageAccumulator, TracedColumn};
 use crate::names::search_path::{NameContext, ResolvedRelation, TEMP_SCHEMA_ALIAS};
-use crate::names::temporary_copies::TemporaryCopies;
+use crate::names::temporary_copies::{TemporaryCopies, TemporaryTable};
 use crate::syntax_tree::parse;
 
 /// The temporary tables after the statements of a query string so far. It notes nothing in a pass without masks.
@@ -21,12 +21,16 @@ pub(super) struct CopyTracker<'a> {
     pub(super) tables: TemporaryCopies,
     /// True if a statement so far has dropped something.
     pub(super) has_dropped: bool,
+    /// The masks that the statements have stored in temporary tables.
+    pub(super) stored: Vec<SourceColumn>,
+    /// The masks from which the server would compute other values inside a table.
+    pub(super) computed_on: Vec<SourceColumn>,
 }
 
 impl CopyTracker<'_> {
     /// Returns the known columns of the table that `name` refers to, if it is temporary and holds masks.
     pub(super) fn masked_columns_of(&self, name: &pb::RangeVar) -> Option<&Vec<TracedColumn>> {
-        let columns = self.tables.columns_of(&name.relname)?;
+        let columns = &self.tables.get(&name.relname)?.columns;
         let has_mask = columns.iter().any(|column| !column.value.sources.is_empty());
         (has_mask && self.may_be_temporary(name)).then_some(columns)
     }
@@ -36,12 +40,46 @@ impl CopyTracker<'_> {
         match statement {
             NodeEnum::CreateStmt(create) => {
                 let columns = create.table_elts.iter().flat_map(|it| self.defined_columns(it));
-                self.note_new_table(create.relation.as_ref(), columns.collect());
+                let table = TemporaryTable {
+                    columns: columns.collect(),
+                    is_untraceable: create
+                        .table_elts
+                        .iter()
+                        .any(|it| self.has_generated_column(it)),
+                };
+                self.note_new_table(create.relation.as_ref(), table);
             }
             NodeEnum::AlterTableStmt(alter) => self.note_changed_columns(alter),
             NodeEnum::RenameStmt(rename) => self.note_rename(rename),
             NodeEnum::DropStmt(_) | NodeEnum::DiscardStmt(_) => self.has_dropped = true,
+            NodeEnum::TransactionStmt(control) => {
+                use pb::TransactionStmtKind::{TransStmtRollback, TransStmtRollbackTo};
+                if matches!(control.kind(), TransStmtRollback | TransStmtRollbackTo) {
+                    self.tables.note_possible_rollback();
+                }
+            }
             _ => {}
+        }
+    }
+
+    /// Returns true if an element of a table's definition adds a generated column.
+    fn has_generated_column(&self, element: &Node) -> bool {
+        /// The bit of `INCLUDING GENERATED` in the options of `LIKE`.
+        const INCLUDING_GENERATED: u32 = 1 << 4;
+
+        match &element.node {
+            Some(NodeEnum::ColumnDef(column)) => column.constraints.iter().any(|constraint| {
+                matches!(&constraint.node, Some(NodeEnum::Constraint(it)) if it.contype() == pb::ConstrType::ConstrGenerated)
+            }),
+            Some(NodeEnum::TableLikeClause(pb::TableLikeClause { relation: Some(model), options, .. }))
+                if options & INCLUDING_GENERATED != 0 =>
+            {
+                if let ResolvedRelation::Relation(table) = self.resolve(model) {
+                    return table.columns.iter().any(|column| column.generated);
+                }
+                self.tables.get(&model.relname).is_some_and(|table| table.is_untraceable)
+            }
+            _ => false,
         }
     }
 
@@ -54,47 +92,58 @@ impl CopyTracker<'_> {
                 if let ResolvedRelation::Relation(table) = self.resolve(model) {
                     return table.columns.iter().map(|it| empty_column(&it.name)).collect();
                 }
-                let columns = self.tables.columns_of(&model.relname).into_iter().flatten();
+                let columns =
+                    self.tables.get(&model.relname).into_iter().flat_map(|it| &it.columns);
                 columns.map(|it| empty_column(&it.name)).collect()
             }
             _ => Vec::new(),
         }
     }
 
-    /// Notes added and dropped columns, on which an insert by position depends.
+    /// Notes added and dropped columns, on which an insert by position depends, and those that the server computes.
     fn note_changed_columns(&mut self, alter: &pb::AlterTableStmt) {
-        let Some(table) = alter.relation.as_ref().filter(|it| self.may_be_temporary(it)) else {
+        let Some(name) = alter.relation.as_ref().filter(|it| self.may_be_temporary(it)) else {
             return;
         };
-        let Some(mut columns) = self.tables.columns_of(&table.relname).cloned() else { return };
+        let Some(mut table) = self.tables.get(&name.relname).cloned() else { return };
 
         for command in &alter.cmds {
             let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { continue };
+            let definition = command.def.as_deref();
+            let is_generated = definition.is_some_and(|it| self.has_generated_column(it));
+            let has_using = command.subtype() == pb::AlterTableType::AtAlterColumnType
+                && matches!(definition.and_then(|it| it.node.as_ref()), Some(NodeEnum::ColumnDef(it)) if it.raw_default.is_some());
+            if is_generated || has_using {
+                self.computed_on.extend(table.sources());
+            }
+            table.is_untraceable |= is_generated;
+
+            let columns = &mut table.columns;
             if command.subtype() == pb::AlterTableType::AtDropColumn {
                 columns.retain(|column| column.name != command.name);
             }
             if command.subtype() == pb::AlterTableType::AtAddColumn {
-                let mut added = command.def.iter().flat_map(|it| self.defined_columns(it));
+                let mut added = definition.into_iter().flat_map(|it| self.defined_columns(it));
                 let new = added.find(|new| columns.iter().all(|column| column.name != new.name));
                 columns.extend(new);
             }
         }
-        self.set_columns(&table.relname, columns);
+        self.replace_table(&name.relname, table);
     }
 
     fn note_rename(&mut self, rename: &pb::RenameStmt) {
-        let Some(table) = rename.relation.as_ref().filter(|it| self.may_be_temporary(it)) else {
+        let Some(name) = rename.relation.as_ref().filter(|it| self.may_be_temporary(it)) else {
             return;
         };
-        let Some(mut columns) = self.tables.columns_of(&table.relname).cloned() else { return };
+        let Some(mut table) = self.tables.get(&name.relname).cloned() else { return };
 
         if rename.rename_type() == pb::ObjectType::ObjectTable {
-            return self.set_columns(&rename.newname, columns);
+            return self.replace_table(&rename.newname, table);
         }
-        for column in columns.iter_mut().filter(|it| it.name == rename.subname) {
+        for column in table.columns.iter_mut().filter(|it| it.name == rename.subname) {
             column.name.clone_from(&rename.newname);
         }
-        self.set_columns(&table.relname, columns);
+        self.replace_table(&name.relname, table);
     }
 
     /// Notes the table that `CREATE TABLE AS` or `SELECT INTO` fills with the `columns` of `query`.
@@ -108,19 +157,21 @@ impl CopyTracker<'_> {
             true => columns.iter().map(|it| empty_column(&it.name)).collect(),
             false => columns.to_vec(),
         };
-        self.note_new_table(target.rel.as_ref(), rename_columns(stored, &target.col_names));
+        let columns = rename_columns(stored, &target.col_names);
+        self.note_new_table(target.rel.as_ref(), TemporaryTable { columns, is_untraceable: false });
     }
 
-    fn note_new_table(&mut self, table: Option<&pb::RangeVar>, columns: Vec<TracedColumn>) {
-        let Some(table) = table else { return };
-        let is_temporary = self.names.schema_of_new_relation(table) == TEMP_SCHEMA_ALIAS;
+    fn note_new_table(&mut self, name: Option<&pb::RangeVar>, table: TemporaryTable) {
+        let Some(name) = name else { return };
+        let is_temporary = self.names.schema_of_new_relation(name) == TEMP_SCHEMA_ALIAS;
         if self.lookup.masks.is_none() || !is_temporary {
             return;
         }
 
         // If the table exists, the statement fails or does nothing.
-        if self.has_dropped || !self.names.temp_relations.contains(&table.relname) {
-            self.set_columns(&table.relname, columns);
+        if self.has_dropped || !self.names.temp_relations.contains(&name.relname) {
+            self.stored.extend(table.sources());
+            self.replace_table(&name.relname, table);
         }
     }
 
@@ -137,7 +188,7 @@ impl CopyTracker<'_> {
         }
 
         // Without a list, an unknown column probably has the name of its value.
-        let known_columns = self.tables.columns_of(&table.relname);
+        let known_columns = self.tables.get(&table.relname).map(|it| &it.columns);
         let mut stored = values.to_vec();
         for (position, column) in stored.iter_mut().enumerate() {
             if let Some(Node { node: Some(NodeEnum::ResTarget(target)) }) = listed.get(position) {
@@ -156,8 +207,13 @@ impl CopyTracker<'_> {
             return;
         }
 
-        let mut columns = self.tables.columns_of(&table.relname).cloned().unwrap_or_default();
+        let TemporaryTable { mut columns, is_untraceable } =
+            self.tables.get(&table.relname).cloned().unwrap_or_default();
         for new in stored.into_iter().filter(|it| self.has_mask(it)).collect::<Vec<_>>() {
+            self.stored.extend(&new.value.sources);
+            if is_untraceable {
+                self.computed_on.extend(&new.value.sources);
+            }
             let Some(column) = columns.iter_mut().find(|column| column.name == new.name) else {
                 columns.push(new);
                 continue;
@@ -167,7 +223,7 @@ impl CopyTracker<'_> {
             both.add(&new.value);
             column.value = both.into_lineage(new.value.derivation == Derivation::Identity);
         }
-        self.set_columns(&table.relname, columns);
+        self.set_table(&table.relname, TemporaryTable { columns, is_untraceable });
     }
 
     fn resolve(&self, table: &pb::RangeVar) -> ResolvedRelation<'_> {
@@ -187,12 +243,18 @@ impl CopyTracker<'_> {
         column.value.sources.iter().any(|source| self.lookup.find(*source).is_some())
     }
 
-    fn set_columns(&mut self, table: &str, mut columns: Vec<TracedColumn>) {
-        for column in columns.iter_mut().filter(|it| !self.has_mask(it)) {
+    /// Gives a table another definition, which a rollback can undo.
+    fn replace_table(&mut self, name: &str, table: TemporaryTable) {
+        self.tables.keep_for_rollback(name);
+        self.set_table(name, table);
+    }
+
+    fn set_table(&mut self, name: &str, mut table: TemporaryTable) {
+        for column in table.columns.iter_mut().filter(|it| !self.has_mask(it)) {
             *column = empty_column(&column.name);
         }
-        if !columns.is_empty() || self.tables.columns_of(table).is_some() {
-            self.tables.insert(table, columns, &self.names.temp_relations);
+        if !table.columns.is_empty() || self.tables.get(name).is_some() {
+            self.tables.insert(name, table, &self.names.temp_relations);
         }
     }
 }

@@ -1,10 +1,14 @@
 //! Masks of values inside JSON documents.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use writ_model::lineage::SourceColumn;
 use writ_model::mask::DocumentKeys;
 
 use crate::mask_sql::mask_expressions::{MaskInput, is_json, op, quote_literal};
+
+/// The text by which the edge recognizes the error of [`require_shown_values_sql`].
+pub const MASKED_KEY_ERROR: &str = "writ: a harmless key has a masked value";
 
 /// The JSON value that replaces a masked value.
 const REDACTED_JSON: &str = "'\"***\"'";
@@ -24,6 +28,9 @@ const DOCUMENT_CHARACTERS_MAX: usize = 1 << 20;
 /// second is masked: strings, numbers and booleans. The longest match wins, so a key never matches
 /// as a string.
 const JSON_TOKEN_PATTERN: &str = r#"("(?:[^"\\]|\\.)*"[[:space:]]*:|[][{},[:space:]]+|null)|("(?:[^"\\]|\\.)*"|[^][{},"[:space:]]+)"#;
+
+/// The harmless keys whose values a statement computes with, by the column of their documents.
+pub(crate) type ComputedKeys = BTreeMap<SourceColumn, BTreeSet<String>>;
 
 /// Masks the values at `paths`, or all values if `paths` is empty.
 pub(crate) fn json_mask_sql(
@@ -121,6 +128,44 @@ pub(crate) fn harmless_keys_mask_sql(
         "(SELECT ({masked})::{type_name} FROM (SELECT {document} AS writ_value OFFSET 0) writ_level_0 \
          WHERE writ_level_0.writ_value IS NOT NULL)"
     ))
+}
+
+/// Returns the masked `document`, or fails if it has a mask at one of the harmless `paths` (E10). A harmless key is masked
+/// where its value is too long or has another form. The check reads only the mask, and therefore reveals nothing more (E3).
+pub(crate) fn require_shown_values_sql(
+    document: &str,
+    type_name: &str,
+    paths: &BTreeSet<String>,
+) -> String {
+    const VALUE: &str = "writ_checked.writ_value";
+
+    // An array that is too long is masked as a whole.
+    let arrays = paths.iter().filter_map(|path| Some(path.split_once(DocumentKeys::ELEMENT)?.0));
+    let checked: BTreeSet<&str> = paths.iter().map(String::as_str).chain(arrays).collect();
+    let tests = checked.into_iter().map(|path| {
+        let filter = quote_literal(&format!("lax {} ? (@ == \"***\")", json_path(path)));
+        format!(
+            "pg_catalog.jsonb_path_exists({VALUE}::pg_catalog.jsonb, {filter}::pg_catalog.jsonpath)"
+        )
+    });
+    let has_mask = tests.collect::<Vec<_>>().join(" OR ");
+
+    // The planner would evaluate a constant cast before it reads any row.
+    let empty = format!("pg_catalog.left({VALUE}::pg_catalog.text, 0)");
+    let failure = op(&quote_literal(MASKED_KEY_ERROR), "||", &empty);
+    format!(
+        "(SELECT CASE WHEN {has_mask} THEN ({failure})::pg_catalog.int4::pg_catalog.text::pg_catalog.{type_name} \
+         ELSE {VALUE} END FROM (SELECT {document} AS writ_value OFFSET 0) writ_checked)"
+    )
+}
+
+/// Returns a path of harmless keys in the SQL/JSON path language. Such keys need no escapes.
+fn json_path(path: &str) -> String {
+    let steps = path.split('.').filter(|step| !step.is_empty()).map(|step| match step {
+        DocumentKeys::ELEMENT => "[*]".to_owned(),
+        key => format!(".\"{key}\""),
+    });
+    format!("${}", steps.collect::<String>())
 }
 
 /// Returns a `json` value in whose text each first string is replaced by the second.

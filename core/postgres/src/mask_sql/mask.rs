@@ -4,11 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::lineage::SourceColumn;
 use writ_model::mask::{ColumnMask, MaskKind};
 use writ_model::{
     Catalog, Column, ColumnMasks, ColumnRef, OpaqueReason, Relation, RelationUse, StatementFacts,
 };
 
+use crate::mask_sql::json_masks::{ComputedKeys, require_shown_values_sql};
 use crate::mask_sql::mask_expressions::{
     computed_mask_sql, constant_mask_sql, has_plausible_constant, is_constant,
 };
@@ -147,6 +149,7 @@ pub(crate) struct MaskedSource<'a> {
     /// The masked columns whose masks are computed from their values. The others get constants, so the session's role
     /// needs no privilege on them.
     pub(crate) computed: BTreeSet<&'a String>,
+    pub(crate) computed_keys: &'a ComputedKeys,
 }
 
 impl MaskedSource<'_> {
@@ -211,7 +214,7 @@ impl MaskedSource<'_> {
             let null_mask = ColumnMask { kind: MaskKind::Null, ..mask.clone() };
             constant_mask_sql(column, &null_mask, table)
         } else if self.computed.contains(&column.name) {
-            mask_sql(self.relation, column, mask, &name)
+            checked_mask_sql(self.relation, column, mask, &name, self.computed_keys)
         } else {
             constant_mask_sql(column, mask, table)
         };
@@ -275,6 +278,21 @@ pub(crate) fn mask_sql(
 ) -> String {
     computed_mask_sql(column, mask, reference)
         .unwrap_or_else(|| constant_mask_sql(column, mask, &qualified_name(relation)))
+}
+
+/// Like [`mask_sql`], but the mask of a document fails if it hides the value of one of the `computed_keys`.
+pub(crate) fn checked_mask_sql(
+    relation: &Relation,
+    column: &Column,
+    mask: &ColumnMask,
+    reference: &str,
+    computed_keys: &ComputedKeys,
+) -> String {
+    let masked = mask_sql(relation, column, mask, reference);
+    match computed_keys.get(&SourceColumn { relation: relation.oid, column: column.number }) {
+        Some(paths) => require_shown_values_sql(&masked, &column.type_name, paths),
+        None => masked,
+    }
 }
 
 /// Returns the SQL of a column reference that has these parts.

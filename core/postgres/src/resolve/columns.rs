@@ -430,11 +430,12 @@ impl NameResolver<'_> {
         let mask =
             mask::effective_column_masks(self.catalog, masks, relation, *only).remove(column)?;
         let reference = mask::quote_reference(written);
-        mask::parse_expression(&mask::mask_sql(
+        mask::parse_expression(&mask::checked_mask_sql(
             relation,
             relation.column(column)?,
             &mask,
             &reference,
+            &rewriter.computed_keys,
         ))
     }
 

@@ -675,6 +675,7 @@ impl MaskRewriter<'_> {
             only: !from_item.inh,
             system_columns: &system_columns,
             computed,
+            computed_keys: &self.computed_keys,
         };
         let subselect = source.build_subselect(view_query, from_item);
         self.ok_or_refuse(subselect)

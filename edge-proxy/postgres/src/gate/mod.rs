@@ -317,6 +317,17 @@ impl From<NameResolutionRow> for SessionNames {
     }
 }
 
+/// An event that can change a session's temporary tables.
+#[derive(Debug, Clone, Copy)]
+pub enum SessionEvent<'a> {
+    /// A statement was sent to the server, and leaves the tables in this state if it succeeds.
+    Forwarded(&'a writ_postgres::TemporaryCopies),
+    /// An error has undone the transaction, or a part of it.
+    Failed,
+    /// No transaction is open.
+    Idle,
+}
+
 /// A column whose values a session has retained, with the masking that applied when they were read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetainedColumn {
@@ -439,6 +450,8 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     /// Remembers the tags that a statement reads, for the session's delegation. Called
     /// before the statement is forwarded, so that no value reaches the agent earlier.
     fn note_forwarded(&mut self, decision: &PostgresDecision, now: Timestamp);
+    /// Follows the masks in the session's temporary tables.
+    fn track_temporary_tables(&mut self, event: SessionEvent<'_>, now: Timestamp);
     /// Remembers that an error shows a row of this relation.
     fn note_row_quoted(&self, relation: (&str, &str), now: Timestamp);
     /// Returns true if the delegation has read a further tag since the last forwarded statement was

@@ -59,7 +59,9 @@ use writ_postgres::{
     DefaultSearchPath, NameContext, ParameterValues, StatementHints, StatementShape,
 };
 
-use crate::gate::{Gate, LocalCatalogResult, PostgresDecision, RetainedColumn, SessionNames};
+use crate::gate::{
+    Gate, LocalCatalogResult, PostgresDecision, RetainedColumn, SessionEvent, SessionNames,
+};
 use crate::message_redaction::RedactionRules;
 use crate::policy_gate::evaluation::can_planner_estimate_rows;
 use crate::screen::ValueDetector;
@@ -138,7 +140,7 @@ impl PolicyGate {
             gate.evaluator.earlier_statements.get_or_insert_default().flows.run = Some(columns);
         }
         gate.set_names(names);
-        gate.switch_decision_cache_scope(now);
+        gate.evaluator.switch_decision_cache_scope(now);
         Ok(gate)
     }
 
@@ -468,7 +470,7 @@ impl Gate for PolicyGate {
         };
         if names != *self.evaluator.names {
             self.evaluator.names = Arc::new(names);
-            self.switch_decision_cache_scope(self.evaluator.inputs.refreshed_at());
+            self.evaluator.switch_decision_cache_scope(self.evaluator.inputs.refreshed_at());
         }
     }
 
@@ -546,15 +548,10 @@ impl Gate for PolicyGate {
 
     #[inline]
     fn note_forwarded(&mut self, decision: &PostgresDecision, now: Timestamp) {
-        if let Some(copies) = &decision.masking.temporary_copies {
-            self.evaluator.sql_names.temporary_copies.clone_from(copies);
-            self.switch_decision_cache_scope(now);
-        }
-
         if let Some(flows) = &decision.flows
             && self.evaluator.earlier_statements.get_or_insert_default().flows.note_forwarded(flows)
         {
-            self.switch_decision_cache_scope(now);
+            self.evaluator.switch_decision_cache_scope(now);
         }
 
         let facts = &*decision.facts;
@@ -575,6 +572,22 @@ impl Gate for PolicyGate {
                 );
                 accounts.note_tags_read(&tags, now);
             }
+        }
+    }
+
+    #[inline]
+    fn track_temporary_tables(&mut self, event: SessionEvent<'_>, now: Timestamp) {
+        let tables = &mut self.evaluator.sql_names.temporary_copies;
+        let has_changed = match event {
+            SessionEvent::Forwarded(changed) => {
+                tables.clone_from(changed);
+                true
+            }
+            SessionEvent::Failed => tables.note_possible_rollback(),
+            SessionEvent::Idle => tables.note_transaction_end(),
+        };
+        if has_changed {
+            self.evaluator.switch_decision_cache_scope(now);
         }
     }
 
@@ -622,7 +635,7 @@ impl Gate for PolicyGate {
         self.evaluator.local_catalog = read
             .map(|read| SessionLocalCatalog::parse(read, self.evaluator.inputs.state()))
             .transpose()?;
-        self.switch_decision_cache_scope(self.evaluator.inputs.refreshed_at());
+        self.evaluator.switch_decision_cache_scope(self.evaluator.inputs.refreshed_at());
         Ok(())
     }
 }

@@ -7,8 +7,8 @@ use writ_model::Timestamp;
 use writ_model::config::LoginKind;
 use writ_model::limits::SessionTerms;
 
-use super::PolicyGate;
 use super::state::{DatabaseState, DecisionScope};
+use super::{PolicyGate, StatementEvaluator};
 
 impl PolicyGate {
     /// Returns the limits and the notices of a session that starts now.
@@ -16,34 +16,30 @@ impl PolicyGate {
     pub fn session_limits_and_notices(&self) -> SessionTerms {
         self.evaluator.inputs.session_terms()
     }
+}
 
+impl StatementEvaluator {
     pub(super) fn switch_decision_cache_scope(&mut self, now: Timestamp) {
-        let evaluator = &mut self.evaluator;
-        evaluator.inputs.note_change();
+        self.inputs.note_change();
 
-        let state = evaluator.inputs.state();
-        let authorization = evaluator.inputs.authorization();
-        evaluator.scope = match &evaluator.local_catalog {
-            None => state.get_or_create_scope(evaluator.scope_key(), authorization, now),
+        let state = self.inputs.state();
+        let authorization = self.inputs.authorization();
+        self.scope = match &self.local_catalog {
+            None => state.get_or_create_scope(self.scope_key(), authorization, now),
             Some(own) => {
                 let sensitive = own.sensitive.list();
-                let masks = state.masks(
-                    evaluator.login_kind(),
-                    authorization,
-                    now,
-                    sensitive,
-                    &own.catalog,
-                );
+                let masks =
+                    state.masks(self.login_kind(), authorization, now, sensitive, &own.catalog);
                 DecisionScope::unshared(masks.map(Arc::new))
             }
         };
 
         // E5: decisions made while stale must not share a cache with fresh ones. Neither may those that depend on the
         // contents of temporary tables.
-        let has_copies = !evaluator.sql_names.temporary_copies.is_empty()
-            || evaluator.flow_state().holds_sensitive_data();
-        if evaluator.inputs.staleness().affects_decisions() || has_copies {
-            evaluator.scope = DecisionScope::unshared(evaluator.scope.masks.clone());
+        let has_copies =
+            !self.sql_names.temporary_copies.is_empty() || self.flow_state().holds_sensitive_data();
+        if self.inputs.staleness().affects_decisions() || has_copies {
+            self.scope = DecisionScope::unshared(self.scope.masks.clone());
         }
     }
 }
@@ -74,7 +70,7 @@ impl EngineGate for PolicyGate {
     }
 
     fn reset_decisions(&mut self, now: Timestamp) -> Result<(), AuthorizationError> {
-        self.switch_decision_cache_scope(now);
+        self.evaluator.switch_decision_cache_scope(now);
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use writ_model::sqlstate::{self, SqlState};
 use writ_model::{StatementFacts, StatementKind};
 use writ_postgres::decision::SEPARATE_STATEMENTS_RULE;
 
-use crate::gate::{Gate, PostgresDecision};
+use crate::gate::{Gate, PostgresDecision, SessionEvent};
 use crate::session::ending::{SessionEnd, end_on_protocol_violation};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::has_temporary_relations;
@@ -127,6 +127,9 @@ impl<G: Gate> Session<G> {
         // roles.
         if self.login.limited.is_some() {
             login_change::note_statement_forwarded(&mut self.login, decision, &self.protocol, cx);
+        }
+        if let Some(tables) = &decision.masking.temporary_copies {
+            self.gate.track_temporary_tables(SessionEvent::Forwarded(tables), cx.now);
         }
         if facts.leaves_no_session_state() {
             return;

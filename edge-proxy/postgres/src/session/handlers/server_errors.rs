@@ -3,7 +3,7 @@
 use writ_enforcement::DiagnosticMessage;
 use writ_model::sqlstate;
 
-use crate::gate::Gate;
+use crate::gate::{Gate, SessionEvent};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::ddl_race::DdlRaceDetector;
 use crate::session::limits::indirect_data::truncate_error_fields;
@@ -50,6 +50,7 @@ impl<G: Gate> Session<G> {
         freshness.stale.note_possible_rollback();
         masking.guesses.on_command_failed(&protocol.replies);
         changes.note_rollback();
+        gate.track_temporary_tables(SessionEvent::Failed, cx.now);
 
         if code == sqlstate::CANCELLED.0.as_bytes()
             && let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =

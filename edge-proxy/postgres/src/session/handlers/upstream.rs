@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use writ_model::Timestamp;
 
-use crate::gate::Gate;
+use crate::gate::{Gate, SessionEvent};
 use crate::session::ending::{SessionEnd, end_on_unexpected_reply};
 use crate::session::freshness::ddl_race::Withholding;
 use crate::session::freshness::probe::Probe;
@@ -525,6 +525,7 @@ impl<G: Gate> Session<G> {
         self.freshness.ddl_race.on_transaction_status(is_open, cx);
         self.masking.screening.drop_non_holdable_cursors(&mut self.enforcer.usage);
         self.freshness.forget_transaction_state(&mut self.gate);
+        self.gate.track_temporary_tables(SessionEvent::Idle, cx.now);
     }
 
     /// Handles a ReadyForQuery, which ends the answer to the oldest pending Query or Sync. Passes

@@ -5,7 +5,8 @@ use writ_enforcement::DiagnosticMessage;
 use writ_model::StatementKind;
 use writ_model::sqlstate::{self, SqlState};
 use writ_postgres::{
-    DOCUMENT_OVERWRITE_ERROR, MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR, MaskWriteBack,
+    DOCUMENT_OVERWRITE_ERROR, MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR, MASKED_KEY_ERROR,
+    MaskWriteBack,
 };
 
 use crate::gate::{Gate, PostgresDecision};
@@ -233,6 +234,13 @@ pub(in crate::session) fn masked_row_rejected_error(body: &[u8]) -> Option<Diagn
             sqlstate::REFUSED,
             "the statement would overwrite a real document with a copy that lacks its masked keys",
             "leave the column out, or change one key of a jsonb column, as in SET settings['beta'] = 'true'; to replace a document on purpose, store 'null' first",
+        ));
+    }
+    if has(MASKED_KEY_ERROR) {
+        return Some(DiagnosticMessage::error(
+            sqlstate::REFUSED,
+            "the statement would give a wrong answer, because a JSON key that it uses is masked in some rows",
+            "a harmless key is masked where its value is very long or has an unusual form; select the document to find those rows, and exclude them by their keys, or ask for unmasked access",
         ));
     }
     has(MASK_INSERT_ERROR).then(|| {
