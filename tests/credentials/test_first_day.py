@@ -101,12 +101,16 @@ def approve_in_the_console(chromium, requester, approver):
     page.close()
 
 
-def login_page(site, client):
-    """Starts single sign-on through nginx, from this address."""
+def login_page(site, client, requests=1):
+    """Starts single sign-on through nginx, from this address, so many times on one connection. Returns the pages."""
     tls = ssl.create_default_context(cafile=site.dev.work / "web.crt")
     connection = http.client.HTTPSConnection(site.address("balancer"), WEB_PORT, source_address=(client, 0), context=tls)
-    connection.request("GET", "/login/sso", headers={"Connection": "close"})
-    return connection.getresponse().read().decode().lower()
+    pages = ""
+    for _ in range(requests):
+        connection.request("GET", "/login/sso")
+        pages += connection.getresponse().read().decode().lower()
+    connection.close()
+    return pages
 
 
 def test_a_new_installation_works_behind_proxies_while_the_password_rotates(site, chromium):
@@ -130,7 +134,8 @@ def test_a_new_installation_works_behind_proxies_while_the_password_rotates(site
         prints(dana, "writ connect shop -- -c 'SELECT email FROM customers LIMIT 1'", "***@***.***")
 
         flooder = site.address("flooder")
-        until("the login limit", lambda: f"too many login requests from {flooder}" in login_page(site, flooder), interval=0)
+        # A handshake for each request would be slower than the limit on a busy machine.
+        until("the login limit", lambda: f"too many login requests from {flooder}" in login_page(site, flooder, requests=150), interval=0)
         assert "too many" not in login_page(site, CLIENT)
         approve_in_the_console(chromium, dana, dora)
 
