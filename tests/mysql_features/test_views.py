@@ -114,8 +114,8 @@ def test_literals_compare_as_in_the_view_or_are_refused(dev):
             assert dana.value(query) == str(MEMBERS)
 
         dana.rows(general)
-        assert dana.rows("SELECT size FROM accents WHERE id = 1") == [("groß",)] * 2
-        for query in "SELECT DISTINCT size FROM accents", "SELECT count(*) FROM accents WHERE size = 'gross'":
+        assert dana.rows("SELECT size FROM accents WHERE id = '1' ORDER BY id") == [("groß",)] * 2
+        for query in "SELECT DISTINCT size FROM accents", "SELECT size FROM accents ORDER BY 1", "SELECT count(*) FROM accents WHERE size = 'gross'":
             assert remedy in str(dana.query(query).error), query
 
 

@@ -40,29 +40,41 @@ impl ViewLiterals<'_> {
         Ok(())
     }
 
-    /// Returns true if the text in the view's result may be sorted, grouped, or compared with a string or a parameter.
+    /// Returns true if the view or the statement may compare the view's computed columns, and not only return them.
     fn may_compare_results(&self) -> bool {
-        const KEYWORDS: [&str; 9] = [
-            "distinct",
-            "except",
-            "group",
-            "intersect",
-            "max",
-            "min",
-            "order",
-            "partition",
-            "union",
-        ];
-        let sorts_or_groups =
-            |query: &Tokens| (0..query.len()).any(|at| KEYWORDS.contains(&query.keyword(at)));
-
-        let statement = self.statement;
-        let is_value = |at: usize| {
-            statement.kind(at) == TokenKind::String || statement.text(at..at + 1) == "?"
+        let Self { tokens: view, statement, .. } = *self;
+        let has_keyword = |query: &Tokens, keywords: &[&str]| {
+            (0..query.len()).any(|at| keywords.contains(&query.keyword(at)))
         };
-        sorts_or_groups(self.tokens)
-            || sorts_or_groups(statement)
-            || (0..statement.len()).any(is_value)
+        let compares_rows = |query: &Tokens| {
+            has_keyword(query, &["distinct", "distinctrow", "except", "intersect", "union"])
+        };
+        if compares_rows(view)
+            || has_keyword(view, &["by", "max", "min"])
+            || compares_rows(statement)
+        {
+            return true;
+        }
+
+        let computed = (0..view.len())
+            .filter(|at| view.keyword(*at) == "as" && view.kind(before(*at)) != TokenKind::Name);
+        let columns: Vec<&str> = computed.filter_map(|at| view.identifier(at + 1)).collect();
+        let select_list_end =
+            (0..statement.len()).find(|at| statement.keyword(*at) == "from").unwrap_or(0);
+        let first_by =
+            (0..statement.len()).find(|at| statement.keyword(*at) == "by").unwrap_or(usize::MAX);
+
+        (0..statement.len()).any(|at| {
+            let is_position = at > first_by
+                && statement.kind(at) == TokenKind::Number
+                && (statement.keyword(before(at)) == "by" || statement.is_symbol(before(at), b','));
+            let is_column = statement
+                .identifier(at)
+                .is_some_and(|name| columns.iter().any(|it| it.eq_ignore_ascii_case(name)));
+            let is_returned = at + 1 == select_list_end
+                || (at < select_list_end && statement.is_symbol(at + 1, b','));
+            is_position || (is_column && !is_returned)
+        })
     }
 
     /// Returns true if two collations that ignore case could disagree on a use of the string at `at`.
