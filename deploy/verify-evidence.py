@@ -10,7 +10,7 @@ report.pdf and report.xlsx are compared only with the unsigned manifest. Only `w
 """
 import argparse, base64, collections, datetime, functools, hashlib, itertools, json, os, pathlib, re, sqlite3, unicodedata, uuid, zlib
 # A pack's SQL is run only if it has this digest: `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-SQL_DIGEST = "9df069a32d8d270c7372414e8f6c323f83a4364d997278cb9250a108067f4202"
+SQL_DIGEST = "cf5214ba37cbf159c1a9ba1b7967b3d26b91d1d1114e58223fc4269130598c7e"
 EPOCH, LAST_SHOWN_US, COUNT_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown alter_new""".split()

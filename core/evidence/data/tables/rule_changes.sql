@@ -1,4 +1,4 @@
--- Changes to policies, environments, databases and classifications in the period, and deployments.
+-- Changes to policies, environments, databases, classifications, sign-on and the two-administrator rule in the period, and deployments.
 CREATE TABLE rule_changes AS
 SELECT time, event_seq, kind, actor,
     CASE kind
@@ -18,6 +18,10 @@ SELECT time, event_seq, kind, actor,
             said(payload, 'database') || ' ' || coalesce(payload ->> '$.flows[0].target.schema', '')
             || '.' || coalesce(payload ->> '$.flows[0].target.relation', '') || '.' || coalesce(payload ->> '$.flows[0].target.column', '')
             || ', ' || coalesce(json_array_length(payload, '$.flows'), 0) || ' in all'
+        WHEN 'trust_added' THEN said(payload, 'trust', 'kind') || ' ' || said(payload, 'trust', 'name') || said(payload, 'trust', 'provider')
+        WHEN 'trust_removed' THEN said(payload, 'removal', 'kind') || ' ' || said(payload, 'removal', 'name') || said(payload, 'removal', 'provider')
+        WHEN 'two_administrator_rule_set' THEN CASE json_type(payload, '$.enabled') WHEN 'true' THEN 'on' WHEN 'false' THEN 'off' ELSE '' END
+        WHEN 'two_administrator_options_set' THEN 'open groups [' || said(payload, 'options', 'open_groups') || ']'
         WHEN 'deployment_started' THEN said(payload, 'id') || ': ' || said(payload, 'summary')
         WHEN 'deployment_ended' THEN said(payload, 'id') || ': ' || said(payload, 'reason')
         WHEN 'deployment_reported' THEN

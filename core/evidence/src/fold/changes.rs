@@ -224,6 +224,26 @@ fn describe_rule_change(kind: &str, payload: &Value) -> Option<String> {
         }
         "classification_reset" => describe_column(payload, "/column"),
 
+        "trust_added" | "trust_removed" => {
+            let setting = if kind == "trust_added" { "/trust" } else { "/removal" };
+            let [kind, name, provider] =
+                ["kind", "name", "provider"].map(|it| field(&format!("{setting}/{it}")));
+            format!("{kind} {name}{provider}")
+        }
+        "two_administrator_rule_set" => {
+            match payload.pointer("/enabled").and_then(Value::as_bool) {
+                Some(true) => "on".to_owned(),
+                Some(false) => "off".to_owned(),
+                None => String::new(),
+            }
+        }
+        "two_administrator_options_set" => {
+            format!(
+                "open groups [{}]",
+                join_commas(json_strings_at(payload, "/options/open_groups"))
+            )
+        }
+
         "deployment_started" => format!("{}: {}", field("/id"), field("/summary")),
         "deployment_ended" => format!("{}: {}", field("/id"), field("/reason")),
         "deployment_reported" => describe_deployment_report(payload),
