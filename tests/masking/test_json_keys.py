@@ -299,10 +299,13 @@ def test_a_computation_on_a_harmless_key_fails_where_its_value_is_masked(dev):
     wrong = ["SELECT count(*) FROM events WHERE body->>'decline_code' LIKE 'x%'", "SELECT max(length(raw->>'decline_code')) FROM events",
              "SELECT body->>'decline_code', count(*) FROM events GROUP BY 1", "SELECT count(*) FROM events WHERE body->'tags' ? 'web'",
              """SELECT count(*) FROM events WHERE body @> '{"items": [{"count": 2}]}'""", "SELECT count(body #> '{items,0,count}') FROM events",
-             "UPDATE events SET state = 'seen' WHERE id = 1 RETURNING length(body->>'decline_code')", "CREATE TEMP TABLE kept AS TABLE events"]
+             "UPDATE events SET state = 'seen' WHERE id = 1 RETURNING length(body->>'decline_code')", "CREATE TEMP TABLE kept AS TABLE events",
+             *(f"SELECT id, body->>'decline_code' AS code FROM events ORDER BY {key} DESC LIMIT 1" for key in ("code", 2))]
     assert {sql: found[:200] for sql in wrong if "is masked in some rows" not in (found := outcome(dev, sql, "DEVELOPER"))} == {}
 
     # Other keys and other rows are exact, and a selected value shows its mask.
     for sql in "SELECT sum((body->'risk')::int) FROM events", "SELECT count(*) FROM events WHERE id > 1 AND body->>'decline_code' = 'none'":
         assert outcome(dev, sql, "DEVELOPER") == dev.direct(sql)
-    assert outcome(dev, "SELECT body->>'decline_code' FROM events WHERE id = 1", "DEVELOPER") == "***"
+    shown = "SELECT body->>'decline_code' AS code FROM events WHERE id = 1 ORDER BY id"
+    for sql in shown, f"SELECT * FROM ({shown}) q LIMIT 100", f"COPY ({shown}) TO STDOUT":
+        assert outcome(dev, sql, "DEVELOPER") == "***", sql

@@ -238,7 +238,10 @@ def test_a_temporary_table_computes_no_column_from_a_mask(dev):
             with pytest.raises(psycopg.errors.InsufficientPrivilege, match="customers.birth_date is masked"):
                 developer.execute(sql)
 
-        developer.execute("ALTER TABLE kept ALTER id TYPE bigint")
+        developer.execute("ALTER TABLE kept ALTER id TYPE bigint USING id::bigint")
+        for statement in ("BEGIN", "CREATE TEMP TABLE grown (id int)", "ALTER TABLE grown ADD birth_date date", "SAVEPOINT s", "ROLLBACK TO s",
+                          "INSERT INTO grown TABLE kept", "COMMIT"):
+            developer.execute(statement)
         assert developer.execute("INSERT INTO years SELECT id, '2001-02-03' FROM kept LIMIT 0").rowcount == 0
 
 

@@ -46,9 +46,7 @@ pub(super) fn trace_operation<'a>(
     sum: &mut LineageAccumulator,
 ) -> bool {
     if parse_lookup(node).is_some() {
-        let is_returned = pass.returned_items.iter().any(|item| {
-            matches!(&item.node, Some(NodeEnum::ResTarget(it)) if it.val.as_deref().is_some_and(|value| std::ptr::eq(value, node)))
-        });
+        let is_returned = pass.returned_values.iter().any(|value| std::ptr::eq(*value, node));
         parse_access(node).trace_value(is_returned, pass, scope, sum);
         return true;
     }
@@ -74,17 +72,56 @@ pub(super) fn trace_operation<'a>(
     true
 }
 
-/// Returns the select list of a statement that sends its values to the client without comparing them.
-pub(super) fn returned_items(statement: &Node) -> &[Node] {
-    match &statement.node {
-        Some(NodeEnum::SelectStmt(select))
-            if select.group_clause.is_empty()
-                && select.distinct_clause.is_empty()
-                && select.into_clause.is_none() =>
-        {
-            &select.target_list
+/// Returns the expressions whose values a statement sends to the client without comparing them.
+pub(super) fn returned_values(statement: &Node) -> Vec<&Node> {
+    let query = match &statement.node {
+        Some(NodeEnum::SelectStmt(select)) => return selected_values(select),
+        Some(NodeEnum::CopyStmt(copy)) => &copy.query,
+        Some(NodeEnum::DeclareCursorStmt(cursor)) => &cursor.query,
+        Some(NodeEnum::PrepareStmt(prepare)) => &prepare.query,
+        _ => &None,
+    };
+    query.as_deref().map(returned_values).unwrap_or_default()
+}
+
+fn selected_values(select: &pb::SelectStmt) -> Vec<&Node> {
+    if !select.group_clause.is_empty()
+        || !select.distinct_clause.is_empty()
+        || select.into_clause.is_some()
+    {
+        return Vec::new();
+    }
+    let items = select.target_list.iter().filter_map(|item| match &item.node {
+        Some(NodeEnum::ResTarget(item)) => Some((item.name.as_str(), item.val.as_deref()?)),
+        _ => None,
+    });
+
+    // Query tools add their limit as `SELECT * FROM (…) LIMIT 100`.
+    if let [Node { node: Some(NodeEnum::RangeSubselect(inner)) }] = select.from_clause.as_slice()
+        && select.where_clause.is_none()
+        && select.sort_clause.is_empty()
+        && items.clone().all(|(_, value)| is_column(Some(value)))
+    {
+        return inner.subquery.as_deref().map(returned_values).unwrap_or_default();
+    }
+
+    let is_sorted = |alias: &str, value: &Node| {
+        select.sort_clause.iter().any(|key| may_sort_by(key, alias, value))
+    };
+    items.filter(|(alias, value)| !is_sorted(alias, value)).map(|(_, value)| value).collect()
+}
+
+/// Returns true if a sort `key` may refer to an item of the select list by its position or its name.
+fn may_sort_by(key: &Node, alias: &str, value: &Node) -> bool {
+    let Some(NodeEnum::SortBy(key)) = &key.node else { return true };
+    match key.node.as_deref().and_then(|it| it.node.as_ref()) {
+        Some(NodeEnum::AConst(_)) => true,
+        // Without an alias, only an operator's result has no name.
+        Some(NodeEnum::ColumnRef(_)) if alias.is_empty() => {
+            !matches!(value.node, Some(NodeEnum::AExpr(_)))
         }
-        _ => &[],
+        Some(NodeEnum::ColumnRef(name)) => parse::strings(&name.fields) == [alias],
+        _ => false,
     }
 }
 

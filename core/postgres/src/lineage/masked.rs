@@ -187,7 +187,7 @@ fn trace_uses<'a>(pass: &mut LineagePass<'a>, tree: &'a pb::ParseResult) -> Trac
         pass.lineage.outputs.clear();
         pass.lineage.assignments.clear();
         pass.subquery_keys.clear();
-        pass.returned_items = documents::returned_items(statement);
+        pass.returned_values = documents::returned_values(statement);
         pass.trace_statement(statement);
         computed_columns.extend(pass.copies.computed_on.drain(..));
         if !matches!(statement.node, Some(NodeEnum::ExplainStmt(_))) {

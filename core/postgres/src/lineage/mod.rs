@@ -89,8 +89,8 @@ pub(crate) struct LineagePass<'a> {
     subquery_keys: BTreeSet<SourceColumn>,
     /// The harmless keys whose values the statements use.
     computed_keys: ComputedKeys,
-    /// The select list of the statement, if the client gets its values as they are.
-    returned_items: &'a [Node],
+    /// The expressions of the statement whose values the client gets as they are.
+    returned_values: Vec<&'a Node>,
     /// The temporary tables. There are none without `masks`, and inside a view.
     copies: CopyTracker<'a>,
     /// True while the pass is in one of `matched_filters`.
@@ -145,7 +145,7 @@ impl<'a> LineagePass<'a> {
             ranking_keys: BTreeSet::new(),
             subquery_keys: BTreeSet::new(),
             computed_keys: ComputedKeys::new(),
-            returned_items: &[],
+            returned_values: Vec::new(),
             copies: CopyTracker {
                 lookup: MaskLookup { catalog, masks: None, finds_only_hashes: false },
                 names,

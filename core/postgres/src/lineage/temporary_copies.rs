@@ -111,9 +111,7 @@ impl CopyTracker<'_> {
             let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { continue };
             let definition = command.def.as_deref();
             let is_generated = definition.is_some_and(|it| self.has_generated_column(it));
-            let has_using = command.subtype() == pb::AlterTableType::AtAlterColumnType
-                && matches!(definition.and_then(|it| it.node.as_ref()), Some(NodeEnum::ColumnDef(it)) if it.raw_default.is_some());
-            if is_generated || has_using {
+            if is_generated || computes_new_values(command) {
                 self.computed_on.extend(table.sources());
             }
             table.is_untraceable |= is_generated;
@@ -256,6 +254,25 @@ impl CopyTracker<'_> {
         if !table.columns.is_empty() || self.tables.get(name).is_some() {
             self.tables.insert(name, table, &self.names.temp_relations);
         }
+    }
+}
+
+/// Returns true for `ALTER COLUMN … TYPE` with a `USING` clause that is more than a cast of that column.
+fn computes_new_values(command: &pb::AlterTableCmd) -> bool {
+    let Some(Node { node: Some(NodeEnum::ColumnDef(column)) }) = command.def.as_deref() else {
+        return false;
+    };
+    let mut using = column.raw_default.as_deref().and_then(|it| it.node.as_ref());
+    while let Some(NodeEnum::TypeCast(cast)) = using {
+        using = cast.arg.as_deref().and_then(|it| it.node.as_ref());
+    }
+
+    match using {
+        None => false,
+        Some(NodeEnum::ColumnRef(source)) => {
+            parse::strings(&source.fields) != [command.name.as_str()]
+        }
+        Some(_) => true,
     }
 }
 

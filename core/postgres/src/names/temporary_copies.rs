@@ -25,10 +25,14 @@ impl TemporaryTable {
 
     /// Adds the masks of `other`, another state that the table can be in.
     fn merge(&mut self, other: &Self) {
-        let names = |table: &Self| Vec::from_iter(table.columns.iter().map(|it| it.name.clone()));
-        self.is_untraceable |= other.is_untraceable || names(self) != names(other);
+        // An added column moves no other.
+        let has_same_positions =
+            self.columns.iter().zip(&other.columns).all(|(own, other)| own.name == other.name);
+        self.is_untraceable |= other.is_untraceable || !has_same_positions;
 
-        for added in other.columns.iter().filter(|it| !it.value.sources.is_empty()) {
+        for added in
+            other.columns.iter().filter(|it| has_same_positions || !it.value.sources.is_empty())
+        {
             match self.columns.iter_mut().find(|column| column.name == added.name) {
                 None => self.columns.push(added.clone()),
                 Some(column) if column.value.sources.is_empty() => column.clone_from(added),
