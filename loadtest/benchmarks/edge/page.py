@@ -41,9 +41,6 @@ transaction, with 20 connections.
   For a person, it also has the server count the changed rows before and after each write, which is much slower.
 - A new connection logs in, and runs one read.
 
-The service and the person use different database roles, and share Writ's 20 connections. With 64 clients or more, each
-of Writ's rounds therefore includes opening them again. That lowers its ratio, and dominates its 99th percentile with 64.
-
 ### With TLS and authentication
 
 Both proxies use TLS to the client and to the server. PgBouncer's client and the service log in with SCRAM, which costs

@@ -17,7 +17,7 @@ from testkit import tools
 from testkit.dev import pgbench, until
 
 import page
-from bench_site import ACCOUNT_SCALE, Site, cpu_seconds
+from bench_site import ACCOUNT_SCALE, POOL_SIZE, Site, cpu_seconds
 from wire import Client
 
 CLIENT_COUNTS = [1, 8, 64, 1000]
@@ -41,6 +41,10 @@ def say(text):
 
 
 def run_pgbench(site, endpoint, client_count, options):
+    # Writ's endpoints use different roles and share one pool, which would otherwise open its connections during the run.
+    if client_count > POOL_SIZE:
+        site.dev.run([pgbench(), "--no-vacuum", f"--client={2 * POOL_SIZE}", "--jobs=2", "--time=1", *options, endpoint.url])
+
     # A time limit would include the logins, and a thousand of them take many seconds.
     length = "--time=1" if client_count < 1000 else "--transactions=15"
     with tempfile.TemporaryDirectory() as logs:
