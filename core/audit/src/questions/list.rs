@@ -361,7 +361,7 @@ LIMIT {limit}",
     AuditQuestion {
         name: "runs",
         group: PEOPLE_TOPIC,
-        title: "Which runs of a job read, counted or filtered by sensitive data unmasked?",
+        title: "Which runs of a job used sensitive data unmasked?",
         parameters: &[QuestionParameter::optional_text("job"), DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
 SELECT job, run, actor_user, min(time) AS first, string_agg(DISTINCT name, ', ' ORDER BY name) AS columns
