@@ -61,9 +61,10 @@ def test_a_refusal_names_a_group_that_the_user_may_request_and_that_helps(dev):
     assert "--group pii-readers" in outcome(dev, "SELECT id FROM customers WHERE email LIKE 'a%'")
     assert "--group pii-readers" in outcome(dev, by(dev, "ssn"))
 
-    for who, column in [("DEVELOPER", "card_number"), ("ANALYST", "email"), ("AGENT", "email")]:
+    for who, column, helper in [("DEVELOPER", "card_number", "an administrator"), ("ANALYST", "email", "an administrator"),
+                                ("AGENT", "email", "the person you act for")]:
         refusal = outcome(dev, by(dev, column), who=who)
-        assert "ask an administrator" in refusal and "--group" not in refusal, refusal
+        assert f"ask {helper}" in refusal and "--group" not in refusal, refusal
 
 
 def test_a_developer_requests_the_group_and_finds_rows_but_their_agent_does_not(dev):
