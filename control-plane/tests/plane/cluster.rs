@@ -21,16 +21,11 @@ use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 
 use crate::backups::back_up_at;
+use crate::reserved_ports::reserve_port;
 use crate::world::*;
 
 pub(crate) type Intercept = Box<dyn FnMut(Request<()>) -> Result<Request<()>, Status> + Send>;
 pub(crate) type Cluster = ClusterServiceClient<InterceptedService<Channel, Intercept>>;
-
-/// Returns an unused port.
-pub(crate) fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
-    listener.local_addr().expect("bound").port()
-}
 
 fn bearer(token: &str) -> Intercept {
     let value: tonic::metadata::MetadataValue<_> =
@@ -199,7 +194,7 @@ impl Three {
 
     pub(crate) async fn join(&mut self) -> u64 {
         let dir = tempfile::tempdir().expect("a directory");
-        let port = free_port();
+        let port = reserve_port();
         let first = self.first_url();
         let its = self.world.dir.path().join("control");
         let place = dir.path().join("control");
@@ -268,7 +263,7 @@ async fn node_that_lost_its_log_or_was_removed_cannot_rejoin() {
     assert_eq!(members, [(1, true), (3, true), (4, false)]);
     // Nor does one that was removed, with what let it in.
     let dir = tempfile::tempdir().expect("a directory");
-    let port = free_port();
+    let port = reserve_port();
     let its = three.world.dir.path().join("control");
     let place = dir.path().join("control");
     let (_, request, reply) =
@@ -359,7 +354,7 @@ async fn node_started_from_a_cloned_disk_stops_itself() {
     let mut double = Node {
         dir: copy,
         running: None,
-        port: free_port(),
+        port: reserve_port(),
         id: 2,
         clock_offset_us: Arc::default(),
     };

@@ -13,7 +13,8 @@ use writ_control_plane::app::{ControlPlaneConfig, start};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use crate::cluster::{Clients, free_port};
+use crate::cluster::Clients;
+use crate::reserved_ports::reserve_port;
 use crate::world::*;
 
 /// The environment variable that gives a node process its port and directory.
@@ -122,13 +123,13 @@ async fn count_user_additions(clients: &Clients, url: &str) -> BTreeMap<String, 
 /// Starts three node processes that all know the leader.
 async fn start_three_nodes(root: &TempDir) -> (Clients, Vec<Node>) {
     let dir = |number: usize| root.path().join(number.to_string());
-    let mut nodes = vec![Node::start(dir(1), free_port())];
+    let mut nodes = vec![Node::start(dir(1), reserve_port())];
     let token = dir(1).join("admin.token");
     let ca = dir(1).join("ca.pem");
     eventually(|| async { (token.exists() && ca.exists()).then_some(()) }).await;
     let clients = Clients { ca, token: std::fs::read_to_string(&token).expect("a token") };
     for number in 2..=3 {
-        let port = free_port();
+        let port = reserve_port();
         let first = nodes[0].url();
         let id = clients.join(&first, &nodes[0].dir, &dir(number), port).await;
         nodes.push(Node::start(dir(number), port));

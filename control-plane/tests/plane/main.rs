@@ -15,6 +15,7 @@ mod nodes;
 mod operations;
 mod passwords;
 mod people;
+mod reserved_ports;
 mod restored;
 mod shipping;
 mod tokens;

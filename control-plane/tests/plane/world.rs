@@ -48,7 +48,8 @@ pub(crate) fn ports() -> ControlPlanePorts {
 impl World {
     pub(crate) async fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let running = Self::start(&dir, 0, None).await.expect("started");
+        let running =
+            Self::start(&dir, crate::reserved_ports::reserve_port(), None).await.expect("started");
         Self { dir, running }
     }
 
