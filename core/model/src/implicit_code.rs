@@ -246,6 +246,10 @@ pub struct ImplicitCode {
     /// Each is the table's OID and the column's number. The list is sorted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub compared_columns: Vec<(u32, i16)>,
+    /// The columns that decide which table holds a row: partition keys, and columns that several inheritance children
+    /// restrict with their own checks. Each is the parent's OID and the column's number. The list is sorted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub partition_columns: Vec<(u32, i16)>,
     /// The pairs of a relation and another one that `CASCADE` drops or changes with it, by OID. The second is 0 for an
     /// object that belongs to no relation, such as a function. The list is sorted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -138,14 +138,14 @@ when {
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.opaque.contains("oracle") };
 
-// A multicolumn index on a masked column, CLUSTER and some triggers reveal the order of masked
-// values, or whether a guess matches one.
+// A multicolumn index on a masked column, partitions by one, CLUSTER and some triggers reveal the
+// order of masked values, or whether a guess matches one.
 
 @id("pack.hold-comparisons")
 @approvers("dba")
 @quorum("1")
 @expires("5m")
-@reason("the statement would reveal how masked values compare; a DBA must approve it")
+@reason("the statement would reveal how masked values compare, for example through an index or through partitions by a masked column; a DBA must approve it")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.opaque.contains("comparison") };
 

@@ -8,6 +8,9 @@ use crate::compile::CompiledRule;
 use crate::decide::is_administrative;
 use crate::entities::BuildError;
 
+const COMPARISON_HINT: &str = "index a masked column alone and without WHERE, read a table that is partitioned by one \
+     through a safe view, or ask a person to run it: a DBA can approve it";
+
 /// The denying rules and the message for the client.
 #[derive(Debug, Clone)]
 pub(crate) struct PolicyDenial {
@@ -152,7 +155,7 @@ fn explain_opaque_reason(why: &OpaqueReason) -> (String, &'static str) {
         ),
         OpaqueReason::Comparison(_) => (
             format!("the statement would reveal how masked values of {detail} compare"),
-            "index the masked column alone and without WHERE, or ask a person to run it: a DBA can approve it",
+            COMPARISON_HINT,
         ),
         OpaqueReason::Replacement(_) => (
             format!("the definition could show masked columns of {detail} under another name"),

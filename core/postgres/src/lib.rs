@@ -26,6 +26,7 @@ mod lineage;
 mod mask_sql;
 mod masking;
 mod names;
+mod partitions;
 mod rare_sql;
 mod relation_masks;
 mod resolve;
@@ -588,6 +589,10 @@ impl Analysis {
 
         let mut reasons: Vec<_> = found.into_iter().map(OpaqueReason::Oracle).collect();
         reasons.extend(masking::ordering_leaks::find_leaks(catalog, masks, &self.facts));
+        let partition_check = partitions::PartitionCheck { catalog, masks };
+        for facts in std::iter::once(&self.facts).chain(self.code_reads.iter().map(|(_, it)| it)) {
+            reasons.extend(partition_check.find_leaks(facts));
+        }
         let replaced = &self.facts.ddl.replaces;
         if !replaced.is_empty() && masks.masks_non_system_column() {
             reasons.extend(replaced.iter().cloned().map(OpaqueReason::Replacement));

@@ -15,6 +15,7 @@ use writ_model::{Catalog, ColumnRef, Denial, Function, Relation, RelationKind, S
 use crate::analyzer::Analyzer;
 use crate::compiled_functions::is_pure_computation;
 use crate::mask_sql::mask::qualified_name;
+use crate::names::scope::partition_columns;
 use crate::names::search_path::NameContext;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::ClearLocations;
@@ -62,6 +63,8 @@ pub(crate) fn check_declaration(
         for read in &facts.reads {
             let Some(relation) = catalog.relation_by_oid(read.oid) else { continue };
             columns.extend(read.columns.iter().map(|name| column_ref(relation, name)));
+            let keys = partition_columns(relation, catalog);
+            columns.extend(keys.map(|key| column_ref(relation, &key.name)));
             relations.insert(read.oid);
         }
         DeclaredView { oid: view.oid, is_current, columns, relations }

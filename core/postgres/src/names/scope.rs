@@ -237,6 +237,15 @@ pub(crate) fn all_columns(relation: Option<&Relation>) -> Vec<String> {
     relation.map_or(Vec::new(), |r| r.columns.iter().map(|c| c.name.clone()).collect())
 }
 
+/// Returns the columns of a parent table that decide which of its partitions or children holds a row.
+pub(crate) fn partition_columns<'c>(
+    table: &'c Relation,
+    catalog: &'c Catalog,
+) -> impl Iterator<Item = &'c writ_model::Column> {
+    let all = &catalog.implicit_code().partition_columns;
+    table.columns.iter().filter(|column| all.binary_search(&(table.oid, column.number)).is_ok())
+}
+
 /// Returns true if a relation has no parents and no children.
 pub(crate) fn has_no_relatives(catalog: &Catalog, relation: &Relation) -> bool {
     relation.parents.is_empty() && catalog.child_relation_oids(relation.oid).is_empty()

@@ -405,7 +405,7 @@ fn truncates_table(facts: &StatementFacts) -> bool {
     facts.kinds.contains(&StatementKind::Truncate) && !facts.writes.is_empty()
 }
 
-fn changes_existing_rows(facts: &StatementFacts) -> bool {
+pub(crate) fn changes_existing_rows(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     facts.rows.upserts || facts.kinds.iter().any(|kind| kind.is_modifying() && *kind != K::Insert)
 }

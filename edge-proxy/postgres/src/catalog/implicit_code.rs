@@ -32,6 +32,7 @@ pub(super) struct ImplicitCodeJson {
     keys: Vec<KeyRow>,
     ordering_indexes: Vec<(u32, String, Vec<i16>)>,
     compared_columns: Vec<(u32, i16)>,
+    partition_columns: Vec<(u32, i16)>,
     #[serde(default)]
     dependents: Vec<(u32, u32)>,
     versions: VersionsJson,
@@ -126,6 +127,7 @@ impl ImplicitCodeJson {
             keys: self.keys.into_iter().map(constraint_from_row).collect::<Result<_, _>>()?,
             ordering_indexes,
             compared_columns: self.compared_columns,
+            partition_columns: self.partition_columns,
             dependents: self.dependents,
             versions: versions_from_json(self.versions),
             view_inputs: self.view_inputs,

@@ -304,6 +304,27 @@
         SELECT k.conrelid, pg_catalog.unnest(k.conkey) FROM pg_catalog.pg_constraint AS k
         WHERE k.contype OPERATOR(pg_catalog.=) 'f'::pg_catalog."char"
       ) AS s),
+    'partition_columns', (
+      SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(s.attrelid::pg_catalog.int8, s.attnum) ORDER BY s.attrelid, s.attnum),
+        '[]'::pg_catalog.json)
+      FROM (
+        SELECT a.attrelid, a.attnum
+        FROM pg_catalog.pg_partitioned_table AS p
+        JOIN pg_catalog.pg_attribute AS a ON a.attrelid OPERATOR(pg_catalog.=) p.partrelid AND a.attnum OPERATOR(pg_catalog.>) 0::pg_catalog.int2
+        WHERE a.attnum OPERATOR(pg_catalog.=) ANY (p.partattrs::pg_catalog.int2[])
+          OR p.partexprs::pg_catalog.text OPERATOR(pg_catalog.~~) '%:varattno 0 %'
+          OR p.partexprs::pg_catalog.text OPERATOR(pg_catalog.~~) pg_catalog.concat('%:varattno ', a.attnum, ' %')
+        UNION
+        -- The check of a single child says no more than that of an ordinary table.
+        SELECT a.attrelid, a.attnum
+        FROM pg_catalog.pg_inherits AS i
+        JOIN pg_catalog.pg_constraint AS k ON k.conrelid OPERATOR(pg_catalog.=) i.inhrelid
+          AND k.contype OPERATOR(pg_catalog.=) 'c'::pg_catalog."char" AND k.coninhcount OPERATOR(pg_catalog.=) 0
+        JOIN pg_catalog.pg_attribute AS own ON own.attrelid OPERATOR(pg_catalog.=) k.conrelid AND own.attnum OPERATOR(pg_catalog.=) ANY (k.conkey)
+        JOIN pg_catalog.pg_attribute AS a ON a.attrelid OPERATOR(pg_catalog.=) i.inhparent AND a.attname OPERATOR(pg_catalog.=) own.attname
+        GROUP BY a.attrelid, a.attnum
+        HAVING pg_catalog.count(DISTINCT i.inhrelid) OPERATOR(pg_catalog.>) 1
+      ) AS s),
     'keys', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
           s.relation::pg_catalog.int8, s.name, s.kind, s.attnums, s.referenced::pg_catalog.int8,

@@ -224,7 +224,7 @@ mod tests {
             "relations":[[16410,"public","mails","v","dana",[[1,"id","integer","N",false,false]],"TEXT",[],false,false,0]],
             "implicit_code":{"operators":[],"casts":[],"domains":[],"hooks":[],"dependencies":[],"keys":[],
               "type_names":[],"volatile_built_ins":[],"built_in_calls":[],"module_prefixes":[],
-              "triggers":[],"ordering_indexes":[],"compared_columns":[],
+              "triggers":[],"ordering_indexes":[],"compared_columns":[],"partition_columns":[],
               "functions":[[16420,"TEXT",true,[],"TEXT",[],null,[],false,false],[16421,"(",false,[],null,[],null,[],false,false]],
               "versions":{"functions":[],"relations":[],
                 "definitions":[["view",16410,"VERSION"],["function",16420,"VERSION"]]}}}"#;
