@@ -58,6 +58,18 @@ def test_a_table_with_one_row_needs_no_where(dev):
     until("the count of two rows", lambda: decision() == "hold", 60, 0.5)
 
 
+def test_a_write_without_where_is_rolled_back_if_the_statistics_wrongly_show_one_row(dev):
+    create(dev, "cursors", "CREATE TABLE cursors (n int)", "INSERT INTO cursors VALUES (1)")
+    decision = lambda: decision_at_edge(dev.url("DEVELOPER"), "UPDATE cursors SET n = n + 1")
+    until("the count of one row", lambda: decision() == "ran", 60, 0.5)
+
+    dev.as_superuser("SET track_counts = off; INSERT INTO cursors VALUES (0), (0)")
+    assert dev.direct("SELECT pg_stat_get_live_tuples('cursors'::regclass)") == "1", "control"
+    done = dev.psql("DEVELOPER", "BEGIN", "UPDATE cursors SET n = n + 1", "COMMIT", check=False)
+    assert "it changed more than one row" in done.stderr and "pack.hold-unbounded" in done.stderr
+    assert dev.direct("SELECT count(*) FROM cursors WHERE n = 0") == "2"
+
+
 def test_set_config_is_decided_on_each_bound_name(dev):
     change = "SELECT set_config(%s, %s, true)"
     assert extended(dev, (change, ["app.tenant", "2"]), ("SELECT current_setting('app.tenant')", [])) == "2"

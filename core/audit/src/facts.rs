@@ -180,6 +180,7 @@ impl RecordedFacts {
             upserts: _,
             sets_isolation: _,
             has_returning: _,
+            assumes_one_row: _,
             retention: _,
         } = rows;
         let DdlFacts { schemas, kinds: defined_kinds, replaces: _, code: _, moves: _, creates: _ } =

@@ -13,6 +13,8 @@ pub struct WriteMeasurement {
     pub rows: u64,
     /// The updated and deleted rows among them.
     pub existing_rows: u64,
+    /// The most of those that are in one table that the statement's facts list.
+    pub existing_rows_in_one_table: u64,
     /// The changed tables that the statement's facts do not list.
     pub other_tables: Vec<RelationUse>,
     /// True if the server does not count rows.
@@ -28,7 +30,8 @@ impl WriteMeasurement {
         let exceeds_bound =
             predicted.are_writes_bounded() && self.existing_rows > BOUNDED_WRITE_ROWS_MAX as u64;
         let is_unmeasurable = self.is_unavailable || self.is_incomplete;
-        if !exceeds_bound && self.other_tables.is_empty() && !is_unmeasurable {
+        let has_more_rows = self.disproves_one_row(predicted);
+        if !exceeds_bound && !has_more_rows && self.other_tables.is_empty() && !is_unmeasurable {
             return None;
         }
 
@@ -38,6 +41,15 @@ impl WriteMeasurement {
         if exceeds_bound {
             facts.extent = WriteExtent::Filtered;
         }
+        if has_more_rows {
+            facts.extent = WriteExtent::Everything;
+        }
         Some(facts)
+    }
+
+    /// Returns true if the write changed several rows, although `predicted` assumes a table with one.
+    #[must_use]
+    pub fn disproves_one_row(&self, predicted: &StatementFacts) -> bool {
+        predicted.rows.assumes_one_row && self.existing_rows_in_one_table > 1
     }
 }

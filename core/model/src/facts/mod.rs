@@ -172,7 +172,7 @@ pub enum OpaqueReason {
     Session(String),
     /// A write under a constraint that could reveal masked values. The detail names the constraint.
     Oracle(String),
-    /// DDL that would reveal how masked values compare. The detail names the relation.
+    /// A statement that would reveal how masked values compare. The detail names the relation.
     Comparison(String),
     /// DDL that defines an object over masked columns, or that could show masked data under another
     /// name. The detail names the object.
@@ -300,6 +300,9 @@ pub struct RowsUse {
     /// True if a write has a RETURNING clause.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_returning: bool,
+    /// True if a write without a condition counts as filtered, because statistics show one row in its table.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub assumes_one_row: bool,
     /// Whether the values that it reads are retained.
     pub retention: ValueRetention,
 }

@@ -34,9 +34,10 @@ impl FactCollector {
         let keyed_rows = resolver.count_keyed_rows(condition, found, entry);
         let extent = if is_temporary || keyed_rows.is_some() {
             WriteExtent::Bounded
-        } else if condition.is_some_and(|c| tautologies::can_exclude_rows(c, target))
-            || found.is_some_and(|it| statistics_show_one_row(resolver.catalog, it))
-        {
+        } else if condition.is_some_and(|c| tautologies::can_exclude_rows(c, target)) {
+            WriteExtent::Filtered
+        } else if found.is_some_and(|it| statistics_show_one_row(resolver.catalog, it)) {
+            self.facts.rows.assumes_one_row = true;
             WriteExtent::Filtered
         } else {
             WriteExtent::Everything
@@ -233,7 +234,7 @@ impl NameResolver<'_> {
 }
 
 /// Returns true if the server's statistics show exactly one row. They can be out of date, so a write to such a
-/// table counts as filtered, not as bounded.
+/// table counts as filtered, not as bounded, and only until its measurement shows more rows.
 fn statistics_show_one_row(catalog: &Catalog, relation: &Relation) -> bool {
     relation.kind == RelationKind::Table
         && has_no_relatives(catalog, relation)

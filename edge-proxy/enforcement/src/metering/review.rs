@@ -43,26 +43,34 @@ impl WriteReview {
             // The write was already approved under the same terms.
             Verdict::Hold(_) if revised.verdict == decision.policy.verdict => None,
             Verdict::Hold(terms) => {
-                let error = self.rollback_error(revised, &terms.reason, RUN_AGAIN_HINT);
+                let error = self.rollback_error(decision, revised, &terms.reason, RUN_AGAIN_HINT);
                 Some(CutoffReason::NeedsApproval(Box::new(error.with_held_retry(true))))
             }
             Verdict::Deny(denial) => {
-                let error = self.rollback_error(revised, &denial.reason, &denial.next_step);
+                let error =
+                    self.rollback_error(decision, revised, &denial.reason, &denial.next_step);
                 Some(CutoffReason::Refused(Box::new(error)))
             }
         }
     }
 
     /// Returns the error for a write that is rolled back. It names the rules of `revised`.
-    fn rollback_error(&self, revised: &Decision, reason: &str, hint: &str) -> DiagnosticMessage {
-        let message = format!("the statement was rolled back because {}: {reason}", self.finding());
+    fn rollback_error(
+        &self,
+        decision: &StatementDecision,
+        revised: &Decision,
+        reason: &str,
+        hint: &str,
+    ) -> DiagnosticMessage {
+        let finding = self.finding(&decision.facts);
+        let message = format!("the statement was rolled back because {finding}: {reason}");
         let rules: Vec<_> = revised.rules.iter().map(|rule| rule.as_str()).collect();
         let error = DiagnosticMessage::error(sqlstate::REFUSED, message, hint);
         error.with_rules(rules.join(","), None, revised.epoch)
     }
 
     /// Describes the difference from the prediction. It has no counts, because they may depend on masked values.
-    fn finding(&self) -> String {
+    fn finding(&self, predicted: &StatementFacts) -> String {
         let tables = self.measurement.other_tables.iter();
         let names: Vec<_> =
             tables.map(|it| display_name(&format!("{}.{}", it.schema, it.name))).collect();
@@ -71,6 +79,8 @@ impl WriteReview {
             "the database does not count changed rows (track_counts is off, or the transaction has written to a foreign table)".to_owned()
         } else if self.measurement.is_incomplete {
             "it fired a trigger whose changes cannot be counted".to_owned()
+        } else if self.measurement.disproves_one_row(predicted) {
+            "it changed more than one row".to_owned()
         } else if names.is_empty() {
             format!("it changed more than {BOUNDED_WRITE_ROWS_MAX} rows")
         } else {

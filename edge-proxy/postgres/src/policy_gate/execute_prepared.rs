@@ -30,6 +30,7 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, prepared: &StatementFacts)
                 is_unmeasurable,
                 probes_index_order,
                 has_returning,
+                assumes_one_row,
                 retention,
                 sets_isolation: _,
             },
@@ -76,6 +77,7 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, prepared: &StatementFacts)
     facts.rows.is_unmeasurable |= is_unmeasurable;
     facts.rows.probes_index_order |= probes_index_order;
     facts.rows.has_returning |= has_returning;
+    facts.rows.assumes_one_row |= assumes_one_row;
     facts.uncounted_changes |= uncounted_changes;
 
     // For these fields, the more dangerous value applies. `extent` (how much of a table is written)
