@@ -119,6 +119,20 @@ def test_literals_compare_as_in_the_view_or_are_refused(dev):
             assert remedy in str(dana.query(query).error), query
 
 
+def test_a_label_is_not_compared_with_an_accented_string_under_another_collation(dev):
+    direct(dev, "SET NAMES utf8mb4 COLLATE utf8mb4_unicode_ci", "CREATE VIEW labels AS SELECT id, ssn, 'gross' AS size FROM members")
+    remedy = "SET collation_connection = utf8mb4_unicode_ci"
+    query = "SELECT count(*) FROM labels WHERE size = 'groß'"
+    with connect(dev) as dana:
+        dana.rows("SET NAMES utf8mb4 COLLATE utf8mb4_general_ci")
+        assert remedy in str(dana.query(query).error)
+        assert dana.value("SELECT count(*) FROM labels WHERE size = 'gross'") == str(MEMBERS)
+        assert dana.rows("SELECT 'ß', size FROM labels WHERE id = 1") == [("ß", "gross")]
+
+        dana.rows(remedy)
+        assert dana.value(query) == str(MEMBERS)
+
+
 def test_a_view_does_not_return_rows_in_the_order_of_a_masked_index(dev):
     in_order = [(str(n),) for n in range(1, MEMBERS + 1)]
     assert direct(dev, "SELECT * FROM indexed") != in_order, "control"

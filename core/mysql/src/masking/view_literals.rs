@@ -31,7 +31,9 @@ impl ViewLiterals<'_> {
         }
 
         let compares_results = self.may_compare_results();
-        if strings.any(|at| self.may_depend_on_collation(at, compares_results)) {
+        if strings.any(|at| self.may_depend_on_collation(at, compares_results))
+            || self.may_compare_label_with_special_string()
+        {
             return Err(format!(
                 "it compares literals, which needs SET collation_connection = {}",
                 self.collation
@@ -49,13 +51,27 @@ impl ViewLiterals<'_> {
         let compares_rows = |query: &Tokens| {
             has_keyword(query, &["distinct", "distinctrow", "except", "intersect", "union"])
         };
-        if compares_rows(view)
+        compares_rows(view)
             || has_keyword(view, &["by", "max", "min"])
             || compares_rows(statement)
-        {
-            return true;
-        }
+            || self.uses_computed_column()
+    }
 
+    /// Returns true if the statement may compare a string that the view returns with one of its own that is not plain.
+    fn may_compare_label_with_special_string(&self) -> bool {
+        let Self { tokens: view, statement, .. } = *self;
+        let is_special =
+            |at| statement.kind(at) == TokenKind::String && !is_plain(&statement.text(at..at + 1));
+        let is_label = |at| self.has_connection_collation(at) && self.is_result(at);
+
+        (0..statement.len()).any(is_special)
+            && (0..view.len()).any(is_label)
+            && self.uses_computed_column()
+    }
+
+    /// Returns true if the statement does more with one of the view's computed columns than return it.
+    fn uses_computed_column(&self) -> bool {
+        let Self { tokens: view, statement, .. } = *self;
         let computed = (0..view.len())
             .filter(|at| view.keyword(*at) == "as" && view.kind(before(*at)) != TokenKind::Name);
         let columns: Vec<&str> = computed.filter_map(|at| view.identifier(at + 1)).collect();
@@ -88,14 +104,15 @@ impl ViewLiterals<'_> {
             return true;
         }
 
-        // Such collations differ in accents, in ignored characters and in trailing spaces.
-        let text = self.tokens.text(at..at + 1);
-        let is_plain = !text.ends_with(" '")
-            && text.bytes().all(|byte| byte == b' ' || (byte.is_ascii_graphic() && byte != b'\\'));
+        !is_plain(&self.tokens.text(at..at + 1))
+            && (compares_results || !self.is_result(at))
+            && !self.meets_column(at)
+    }
 
-        let is_result = self.tokens.keyword(at + 1) == "as"
-            || matches!(self.tokens.keyword(before(at)), "then" | "else" | "separator");
-        !is_plain && (compares_results || !is_result) && !self.meets_column(at)
+    /// Returns true if the view returns the string at `at`.
+    fn is_result(&self, at: usize) -> bool {
+        self.tokens.keyword(at + 1) == "as"
+            || matches!(self.tokens.keyword(before(at)), "then" | "else" | "separator")
     }
 
     /// Returns true for a string without a character set of its own, such as `_binary`.
@@ -149,4 +166,12 @@ impl ViewLiterals<'_> {
         let open = (0..at).rev().find(|open| self.tokens.skip_group(*open) > at)?;
         Some(open..self.tokens.skip_group(open))
     }
+}
+
+/// Returns true if collations that ignore case agree on this quoted string. They differ in accents, in ignored characters
+/// and in trailing spaces.
+fn is_plain(text: &str) -> bool {
+    !text.ends_with(" '")
+        && !text.ends_with(" \"")
+        && text.bytes().all(|byte| byte == b' ' || (byte.is_ascii_graphic() && byte != b'\\'))
 }
