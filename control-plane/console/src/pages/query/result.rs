@@ -320,28 +320,18 @@ fn is_plan(columns: &[v1::QueryColumn]) -> bool {
     matches!(columns, [only] if ["QUERY PLAN", "EXPLAIN"].contains(&only.name.as_str()))
 }
 
-/// Returns true if `column` has the name of a column that the statement read masked, and no other result column has that name.
-fn shows_masks(result: &v1::QueryResult, column: &v1::QueryColumn) -> bool {
-    let suffix = format!(".{}", column.name);
-    result.masked_columns.iter().any(|masked| masked.ends_with(&suffix))
-        && result.columns.iter().filter(|other| other.name == column.name).count() == 1
-}
-
 fn render_grid(result: &v1::QueryResult, rows: &[v1::QueryRow]) -> Html {
-    let columns =
-        Vec::from_iter(result.columns.iter().map(|column| (column, shows_masks(result, column))));
     html! {
         .scroll.grid role="group" aria-label="Rows" tabindex="0" {
             table {
-                thead { tr { @for (column, is_masked) in &columns {
+                thead { tr { @for column in &result.columns {
                     th.number[column.is_number] scope="col" {
                         @if column.name.is_empty() { "(no name)" } @else { (Untrusted(&column.name)) }
-                        @if *is_masked { (badge(Tone::Info, "Masked")) }
                     }
                 } } }
                 tbody { @for row in rows {
-                    tr { @for (value, (column, is_masked)) in row.values.iter().zip(&columns) {
-                        td.number[column.is_number].masked[*is_masked] { (render_value(value)) }
+                    tr { @for (value, column) in row.values.iter().zip(&result.columns) {
+                        td.number[column.is_number] { (render_value(value)) }
                     } }
                 } }
             }
