@@ -125,6 +125,11 @@ def test_a_request_for_a_policy_names_who_would_lose_connect(new_dev):
                        when { context.application == "psql" };''', encoding="utf-8")
     request = dev.requested("policy", "apply", path)
     assert "from user:anna, depending on" in " ".join(dev.writ("approvals", "show", request, token="DBA2").stdout.split())
+
+    path.write_text('''@id("office") forbid (principal in Group::"analysts", action == Action::"Connect", resource)
+                       unless { context has client && context.client.isInRange(ip("10.0.0.0/8")) };''', encoding="utf-8")
+    request = dev.requested("policy", "apply", path)
+    assert "from user:anna, unless a rule exempts their address" in " ".join(dev.writ("approvals", "show", request, token="DBA2").stdout.split())
     dev.stop()
 
 

@@ -21,6 +21,9 @@ const LISTED_NAMES_MAX: usize = 10;
 const TRIAL_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 /// The times after the present at which a connection is also tried. They cover other hours, and a weekend.
 const TRIAL_HOURS_LATER: [u64; 4] = [8, 16, 3 * 24, 5 * 24];
+/// The attributes of a connection of which only some values are tried.
+const SAMPLED_ATTRIBUTES: [&str; 8] =
+    [".client", ".application", ".now", ".hour", ".weekday", ".amr", ".acr", ".auth_"];
 
 /// Principals that the policies cannot tell apart: they have the same kind and groups, and no rule names one of them.
 struct PrincipalClass<'s> {
@@ -80,6 +83,8 @@ struct TrialDatabase {
 pub(crate) struct PolicyTrial<'s> {
     state: &'s ControlState,
     proposed: Policies,
+    /// True if a proposed rule may permit a connection that was not tried.
+    tests_sampled_attribute: bool,
     classes: Vec<PrincipalClass<'s>>,
     databases: Vec<TrialDatabase>,
 }
@@ -94,7 +99,9 @@ impl<'s> PolicyTrial<'s> {
         let proposed = Policies::compile(&writ_policy::with_default_pack(files)).ok()?;
         let classes = classify_principals(state, files, now);
         let databases = trial_databases(state, SESSIONS_MAX.div_ceil(classes.len().max(1)));
-        Some(Self { state, proposed, classes, databases })
+        let tests_sampled_attribute =
+            files.iter().any(|file| SAMPLED_ATTRIBUTES.iter().any(|it| file.text.contains(it)));
+        Some(Self { state, proposed, tests_sampled_attribute, classes, databases })
     }
 
     /// Fails if a rule cannot be evaluated for a connection or for ordinary work. An edge would refuse those (C5).
@@ -150,6 +157,9 @@ impl<'s> PolicyTrial<'s> {
             let losers = format_truncated_name_list(Vec::from_iter(losers), LISTED_NAMES_MAX);
             let databases = format_truncated_name_list(databases, LISTED_NAMES_MAX);
             let condition = match loss {
+                Loss::Always if self.tests_sampled_attribute => {
+                    ", unless a rule exempts their address, application, login or time"
+                }
                 Loss::Always => "",
                 Loss::Sometimes => ", depending on the address, application, login or time",
             };

@@ -232,6 +232,10 @@ impl PlanReport {
             facts.push(format!("Rules {change}: {}", names.join(", ")));
         }
 
+        if self.changes.keys().any(|(change, ..)| *change == DecisionChange::Masked) {
+            facts.push("An edge can refuse a newly masked statement that filters, sorts or computes on the column.".to_owned());
+        }
+
         for warning in &self.warnings {
             facts.push(format!("Warning: {}", Self::render_code(format, warning)));
         }
