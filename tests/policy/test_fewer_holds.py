@@ -63,6 +63,8 @@ def test_a_write_without_where_is_rolled_back_if_the_statistics_wrongly_show_one
     decision = lambda: decision_at_edge(dev.url("DEVELOPER"), "UPDATE cursors SET n = n + 1")
     until("the count of one row", lambda: decision() == "ran", 60, 0.5)
 
+    dev.psql("DEVELOPER", "UPDATE cursors SET n = n + 1; UPDATE cursors SET n = n + 1; UPDATE products SET stock = stock WHERE id IN (1, 2, 3, 4)")
+
     dev.as_superuser("SET track_counts = off; INSERT INTO cursors VALUES (0), (0)")
     assert dev.direct("SELECT pg_stat_get_live_tuples('cursors'::regclass)") == "1", "control"
     done = dev.psql("DEVELOPER", "BEGIN", "UPDATE cursors SET n = n + 1", "COMMIT", check=False)

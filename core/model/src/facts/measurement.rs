@@ -13,7 +13,7 @@ pub struct WriteMeasurement {
     pub rows: u64,
     /// The updated and deleted rows among them.
     pub existing_rows: u64,
-    /// The most of those that are in one table that the statement's facts list.
+    /// The most of those that are in one table for which the statistics show a single row.
     pub existing_rows_in_one_table: u64,
     /// The changed tables that the statement's facts do not list.
     pub other_tables: Vec<RelationUse>,
@@ -50,6 +50,8 @@ impl WriteMeasurement {
     /// Returns true if the write changed several rows, although `predicted` assumes a table with one.
     #[must_use]
     pub fn disproves_one_row(&self, predicted: &StatementFacts) -> bool {
-        predicted.rows.assumes_one_row && self.existing_rows_in_one_table > 1
+        // Each statement of a query string can change that row.
+        let rows_max = u64::from(predicted.statements).max(1);
+        predicted.rows.assumes_one_row && self.existing_rows_in_one_table > rows_max
     }
 }

@@ -76,10 +76,11 @@ fn measure(
         measurement.is_incomplete |= may_miss_rows;
         measurement.rows = measurement.rows.saturating_add(changes.total());
         measurement.existing_rows = measurement.existing_rows.saturating_add(updated_or_deleted);
-        if is_predicted {
+        if table.is_some_and(|it| (1.0..2.0).contains(&it.row_estimate)) {
             measurement.existing_rows_in_one_table =
                 measurement.existing_rows_in_one_table.max(updated_or_deleted);
-        } else {
+        }
+        if !is_predicted {
             measurement.other_tables.push(unpredicted_write(name, table));
         }
     }
