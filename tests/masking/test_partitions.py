@@ -29,6 +29,15 @@ TABLES = """
     CREATE VIEW first_patients AS SELECT id FROM patients_1;
     CREATE MATERIALIZED VIEW stored_patients AS SELECT id FROM patients_1;
     CREATE FUNCTION first_patient() RETURNS int LANGUAGE sql STABLE RETURN (SELECT min(id) FROM patients_1);
+    CREATE VIEW visit_ids AS SELECT id FROM visits;
+    CREATE TABLE owners (id int PRIMARY KEY);
+    CREATE TABLE pets (owner_id int REFERENCES owners ON DELETE CASCADE, diagnosis text) PARTITION BY LIST (diagnosis);
+    CREATE TABLE pets_1 PARTITION OF pets DEFAULT;
+    ALTER TABLE patients_1 ADD PRIMARY KEY (id);
+    CREATE TABLE referrals (patient_id int REFERENCES patients_1);
+    CREATE TABLE logs (id int, email text);
+    CREATE TABLE logs_1 (CHECK (id < 10), CHECK (email <> '')) INHERITS (logs);
+    CREATE TABLE logs_2 (CHECK (id >= 10), CHECK (email <> '')) INHERITS (logs);
     CREATE SCHEMA reporting;
     CREATE VIEW reporting.patient_count AS SELECT count(*) AS n FROM patients
 """
@@ -52,6 +61,9 @@ def dev(new_dev):
     "COPY patients_1 (id) TO STDOUT",
     "DELETE FROM patients_1 WHERE id = 1",
     "INSERT INTO visits (id) SELECT id FROM patients_1",
+    "INSERT INTO patients (id) VALUES (2)",
+    "INSERT INTO referrals VALUES (1)",
+    "DELETE FROM owners WHERE id = 1",
     "TABLE first_patients",
     "TABLE stored_patients",
     "SELECT first_patient()",
@@ -65,18 +77,20 @@ def test_a_table_that_is_partitioned_by_a_masked_column_is_not_read_without_an_a
 
 def test_a_user_can_ask_for_an_approval(dev):
     assert decision_at_edge(dev.url("DEVELOPER"), BOUNDS) == "hold"
+    assert "would reveal how masked values" in outcome(dev, BOUNDS, who="ANALYST")
 
 
 def test_a_principal_without_masks_sees_the_partition(dev):
     assert dev.psql("ADMIN", BOUNDS) == "FOR VALUES IN ('HIV')"
 
 
-@pytest.mark.parametrize("sql", ["TABLE visits_1", "INSERT INTO patients VALUES (3, 'asthma')"])
-def test_other_partitions_and_new_rows_need_no_approval(dev, sql):
+@pytest.mark.parametrize("sql", ["TABLE visits_1", "TABLE logs", "INSERT INTO owners VALUES (1)", "LOCK TABLE patients IN ACCESS SHARE MODE"])
+def test_other_tables_and_locks_need_no_approval(dev, sql):
     assert decision_at_edge(dev.url("DEVELOPER"), sql) == "ran"
 
 
 def test_a_safe_view_reads_such_a_table(dev):
     declare(dev, "patient_count")
     assert dev.psql("DEVELOPER", "TABLE reporting.patient_count") == "2"
-    assert decision_at_edge(dev.url("DEVELOPER"), "SELECT * FROM reporting.patient_count, first_patients") == "hold"
+    for other, decision in ("first_patients", "hold"), ("first_patient()", "hold"), ("patients", "hold"), ("visit_ids", "ran"):
+        assert decision_at_edge(dev.url("DEVELOPER"), f"SELECT * FROM reporting.patient_count, {other}") == decision, other

@@ -7,12 +7,17 @@ use std::collections::BTreeSet;
 
 use writ_model::mask::UNCLASSIFIED;
 use writ_model::{
-    Catalog, Column, ColumnMasks, OpaqueReason, Relation, RelationKind, RelationUse, StatementFacts,
+    Catalog, Column, ColumnMasks, OpaqueReason, Relation, RelationKind, StatementFacts,
+    StatementKind,
 };
 
 use crate::names::scope::{partition_columns, relatives_sharing_rows};
 use crate::names::search_path::NameContext;
-use crate::routines::trigger_writes::changes_existing_rows;
+use crate::routines::trigger_writes::{add_fk_cascade_targets, trigger_writes};
+
+/// The kinds of statement on which a foreign key can act.
+const REACHES_CHILDREN: [StatementKind; 3] =
+    [StatementKind::Update, StatementKind::Delete, StatementKind::Merge];
 
 /// A database as one principal sees it.
 pub(crate) struct PartitionCheck<'a> {
@@ -21,17 +26,25 @@ pub(crate) struct PartitionCheck<'a> {
 }
 
 impl PartitionCheck<'_> {
-    /// Returns a reason for each such table whose existing rows a statement reads or changes.
+    /// Returns a reason for each such table whose rows a statement reads or changes.
     pub(crate) fn find_leaks(&self, facts: &StatementFacts) -> BTreeSet<OpaqueReason> {
+        use StatementKind as K;
+
+        // pg_dump locks every table, even for a dump of the schema.
+        let uses_no_rows =
+            |kind: &K| matches!(kind, K::Lock | K::Maintenance | K::Set | K::Transaction);
         let mut reasons = BTreeSet::new();
-        if self.catalog.implicit_code().partition_columns.is_empty() {
+        if self.catalog.implicit_code().partition_columns.is_empty()
+            || (facts.kinds.iter().all(uses_no_rows) && facts.writes.is_empty())
+        {
             return reasons;
         }
 
         let mut seen = BTreeSet::new();
-        let mut pending = self.used_relations(facts);
-        while let Some(oid) = pending.pop() {
-            if !seen.insert(oid) {
+        let mut pending = self.written_relations(facts);
+        self.add_read_relations(facts, &mut pending);
+        while let Some((oid, needs_expansion)) = pending.pop() {
+            if !seen.insert((oid, needs_expansion)) {
                 continue;
             }
             let Some(relation) = self.catalog.relation_by_oid(oid) else { continue };
@@ -41,35 +54,51 @@ impl PartitionCheck<'_> {
                 reasons.insert(OpaqueReason::Comparison(name));
             }
 
-            // The facts do not list what a materialized view has read.
-            if relation.kind == RelationKind::MaterializedView
+            // The facts never list what a materialized view has read.
+            if (needs_expansion || relation.kind == RelationKind::MaterializedView)
                 && !self.masks.is_safe_view(oid)
                 && let Some(definition) = relation.definition.as_deref()
             {
                 let analysis = crate::analyze(definition, self.catalog, &NameContext::default());
-                pending.extend(self.used_relations(analysis.facts()));
+                self.add_read_relations(analysis.facts(), &mut pending);
             }
         }
         reasons
     }
 
-    /// Returns the OIDs of the relations whose existing rows a statement uses. A partition comes with its parents.
-    fn used_relations(&self, facts: &StatementFacts) -> Vec<u32> {
-        // A safe view shows real results by design.
-        let is_named_view = |read: &&RelationUse| {
-            let relation = self.catalog.relation_by_oid(read.oid);
-            !read.through_view && relation.is_some_and(|it| it.definition.is_some())
-        };
-        let mut views = facts.reads.iter().filter(is_named_view).peekable();
-        let are_views_safe =
-            views.peek().is_some() && views.all(|view| self.masks.is_safe_view(view.oid));
+    /// Adds the OID of each relation that a statement reads, and whether to look into it if it is a view. A partition
+    /// comes with its parents.
+    fn add_read_relations(&self, facts: &StatementFacts, relations: &mut Vec<(u32, bool)>) {
+        // A safe view shows real results by design. The facts do not say which view leads to which table.
+        let has_safe_view = facts.reads.iter().any(|read| self.masks.is_safe_view(read.oid));
+        let reads = facts.reads.iter().filter(|read| !(has_safe_view && read.through_view));
+        relations.extend(reads.map(|read| (read.oid, has_safe_view)));
+    }
 
-        let mut used: Vec<&RelationUse> = facts.reads.iter().collect();
-        used.retain(|read| !(read.through_view && are_views_safe));
-        if changes_existing_rows(facts) {
-            used.extend(&facts.writes);
+    /// Returns the relations that a statement's writes can change or look up, in the form of `add_read_relations`.
+    ///
+    /// Even an insert counts, because a partition's own key tells whether that partition has a row. The server's
+    /// counters show which partition a cascade or a trigger has changed.
+    fn written_relations(&self, facts: &StatementFacts) -> Vec<(u32, bool)> {
+        let catalog = self.catalog;
+        let written: BTreeSet<u32> = facts.writes.iter().map(|write| write.oid).collect();
+
+        let mut reached = written.clone();
+        if facts.rows.upserts || facts.kinds.iter().any(|kind| REACHES_CHILDREN.contains(kind)) {
+            reached = add_fk_cascade_targets(catalog, reached);
         }
-        used.iter().map(|it| it.oid).collect()
+        let by_triggers = trigger_writes(facts, catalog, &NameContext::default());
+        reached.extend(by_triggers.iter().map(|write| write.oid));
+        for oid in written {
+            let own_keys = catalog.constraints(oid).filter(|key| key.relation == oid);
+            reached.extend(own_keys.map(|key| key.referenced));
+        }
+
+        let excludes_children = false;
+        let tables = reached.into_iter().filter_map(|oid| catalog.relation_by_oid(oid));
+        let relatives =
+            tables.flat_map(|it| relatives_sharing_rows(catalog, it, excludes_children));
+        relatives.map(|it| (it.oid, false)).collect()
     }
 
     /// A column that is masked only until it is classified does not count. Each new partition has such columns.

@@ -92,6 +92,12 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
 
     // Code that could not be analyzed might change anything.
     if let Some(opaque_reason) = facts.opaque.first() {
+        if let OpaqueReason::Comparison(table) = opaque_reason {
+            return denial(
+                format!("the statement would reveal how masked values of {table} compare"),
+                "use a safe view, or request unmasked access; a read-only session cannot ask for an approval",
+            );
+        }
         let opaque_code = match opaque_reason {
             OpaqueReason::UntrustedFunction(name) => format!("function {name}"),
             other => other.detail().to_owned(),

@@ -219,6 +219,9 @@ impl FactCollector {
     /// Adds the reads in `facts` to those of this query string.
     pub(crate) fn include_reads(&mut self, facts: &StatementFacts) {
         for read in &facts.reads {
+            if !read.through_view {
+                self.through_views.remove(&read.oid);
+            }
             update_relation_uses(&mut self.reads, &read.schema, &read.name, |used| {
                 used.oid = read.oid;
                 used.columns.extend(read.columns.iter().cloned());

@@ -227,7 +227,10 @@ pub(crate) fn record_schemas_reached(facts: &mut StatementFacts, catalog: &Catal
 }
 
 /// Adds the relations whose rows follow a change by a foreign key's action. Their triggers fire too.
-fn add_fk_cascade_targets(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BTreeSet<u32> {
+pub(crate) fn add_fk_cascade_targets(
+    catalog: &Catalog,
+    mut relations: BTreeSet<u32>,
+) -> BTreeSet<u32> {
     let mut open: Vec<u32> = relations.iter().copied().collect();
     while let Some(oid) = open.pop() {
         let acting = catalog.constraints(oid).filter(|key| key.has_action && key.referenced == oid);
@@ -405,7 +408,7 @@ fn truncates_table(facts: &StatementFacts) -> bool {
     facts.kinds.contains(&StatementKind::Truncate) && !facts.writes.is_empty()
 }
 
-pub(crate) fn changes_existing_rows(facts: &StatementFacts) -> bool {
+fn changes_existing_rows(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     facts.rows.upserts || facts.kinds.iter().any(|kind| kind.is_modifying() && *kind != K::Insert)
 }

@@ -324,6 +324,8 @@
         JOIN pg_catalog.pg_attribute AS a ON a.attrelid OPERATOR(pg_catalog.=) i.inhparent AND a.attname OPERATOR(pg_catalog.=) own.attname
         GROUP BY a.attrelid, a.attnum
         HAVING pg_catalog.count(DISTINCT i.inhrelid) OPERATOR(pg_catalog.>) 1
+          -- Neither does a check that the children repeat.
+          AND pg_catalog.count(DISTINCT pg_catalog.regexp_replace(k.conbin::pg_catalog.text, ':location -?[0-9]+', '', 'g')) OPERATOR(pg_catalog.>) 1
       ) AS s),
     'keys', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
