@@ -78,9 +78,13 @@ def nodejs():
     installed = shutil.which("node") and shutil.which("npm") and int(run("node", "--print", "parseInt(process.versions.node)"))
     if installed and installed >= NODE_VERSION:
         return
-    if not shutil.which("micromamba"):
-        raise MissingTool(f"needs Node.js {NODE_VERSION} or micromamba")
-    os.environ["PATH"] = f"{conda('nodejs', f'nodejs={NODE_VERSION}')}:{os.environ['PATH']}"
+
+    # The gate needs Node.js, and must run without micromamba.
+    directory = CACHE / "nodejs"
+    package = f"nodejs={NODE_VERSION}"
+    installer = [venv("rattler", "py-rattler"), "-P", ROOT / "tests/testkit/install_from_conda.py"]
+    _cached(directory, [package], lambda: run(*installer, directory / "env", package))
+    os.environ["PATH"] = f"{directory / 'env/bin'}:{os.environ['PATH']}"
 
 
 def _cached(directory, packages, install):
